@@ -4,29 +4,16 @@
 //! bridge above it, only a route to that one container; so answers always pass the machine, where
 //! published ports are turned back, and containers see each other's real addresses.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::time::Duration;
 
-use netlink_packet_route::address::{AddressAttribute, AddressMessage};
-use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
-};
-use netlink_packet_route::neighbour::{
-    NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
-};
-use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
-};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Route};
 use nix::errno::Errno;
 
-use super::attributes::find;
-use super::netlink::{CREATE, EXCLUSIVE, Message, REPLACE, Socket};
+use super::attributes::{Attributes, find};
+use super::netlink::{CREATE, EXCLUSIVE, Message, Socket};
+use super::rtnetlink::{self as rt, LINK_HEADER, ROUTE_HEADER};
 use crate::subnet::Subnet;
-
-/// The length of `struct ifinfomsg`, before the attributes.
-const LINK_HEADER: usize = 16;
 
 /// What a container calls its link.
 const INSIDE: &str = "eth0";
@@ -53,7 +40,7 @@ pub(super) fn connect(
     inside.request(&[loopback_up(), pair(link, machine)])?;
     let far = outside.number_of(&link.name)?;
     outside.request(&[
-        Message::route(&Route::SetLink(named(&link.name, true)), 0),
+        set_up(&link.name),
         neighbour(link.address, far),
         route(Some(link.address), Via::Link(far), link.gateway),
     ])?;
@@ -82,42 +69,41 @@ const TRIES: u32 = 200;
 const PAUSE: Duration = Duration::from_millis(1);
 
 fn state_of(link: &str) -> Message {
-    Message::route(&Route::GetLink(named(link, false)), 0)
+    rt::message(rt::RTM_GETLINK, 0, rt::link(0, &named(link)))
 }
 
 fn is_up(answers: &[Vec<u8>]) -> bool {
-    const IFLA_OPERSTATE: u16 = 16;
     const UP: u8 = 6;
     let attributes = answers.first().and_then(|link| link.get(LINK_HEADER..));
-    attributes.and_then(|all| find(all, IFLA_OPERSTATE)) == Some(&[UP])
+    attributes.and_then(|all| find(all, rt::IFLA_OPERSTATE)) == Some(&[UP])
 }
 
 /// The container's end is up at once; the other one can only follow.
 fn pair(link: &Link, machine: BorrowedFd<'_>) -> Message {
-    let mut peer = named(&link.name, false);
-    peer.attributes.extend([
-        LinkAttribute::Address(hardware(link.gateway)),
-        LinkAttribute::NetNsFd(machine.as_raw_fd()),
-    ]);
-    let mut pair = named(INSIDE, true);
-    let data = InfoData::Veth(InfoVeth::Peer(peer));
-    pair.attributes.extend([
-        LinkAttribute::Address(hardware(link.address)),
-        LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(data)]),
-    ]);
-    Message::route(&Route::NewLink(pair), CREATE | EXCLUSIVE)
+    let peer = named(&link.name)
+        .bytes(rt::IFLA_ADDRESS, &hardware(link.gateway))
+        .bytes(rt::IFLA_NET_NS_FD, &machine.as_raw_fd().to_ne_bytes());
+    let data = Attributes::default().bytes(rt::VETH_INFO_PEER, &rt::link(0, &peer));
+    let near = named(INSIDE).bytes(rt::IFLA_ADDRESS, &hardware(link.address));
+    new_link(near, &of_kind("veth").nest(rt::IFLA_INFO_DATA, &data))
 }
 
-fn named(name: &str, up: bool) -> LinkMessage {
-    let mut message = LinkMessage::default();
-    if up {
-        message.header.flags = LinkFlags::Up;
-        message.header.change_mask = LinkFlags::Up;
-    }
-    message
-        .attributes
-        .push(LinkAttribute::IfName(name.to_owned()));
-    message
+fn named(name: &str) -> Attributes {
+    Attributes::default().text(rt::IFLA_IFNAME, name)
+}
+
+fn of_kind(kind: &str) -> Attributes {
+    Attributes::default().text(rt::IFLA_INFO_KIND, kind)
+}
+
+/// Makes a link that is up.
+fn new_link(link: Attributes, kind: &Attributes) -> Message {
+    let link = rt::link(rt::IFF_UP, &link.nest(rt::IFLA_LINKINFO, kind));
+    rt::message(rt::RTM_NEWLINK, CREATE | EXCLUSIVE, link)
+}
+
+fn set_up(link: &str) -> Message {
+    rt::message(rt::RTM_SETLINK, 0, rt::link(rt::IFF_UP, &named(link)))
 }
 
 /// An address of the link layer that follows from the other, so that nobody has to ask for it.
@@ -130,28 +116,18 @@ fn hardware(address: Ipv4Addr) -> Vec<u8> {
 }
 
 fn neighbour(address: Ipv4Addr, link: u32) -> Message {
-    let mut message = NeighbourMessage::default();
-    message.header.family = AddressFamily::Inet;
-    message.header.ifindex = link;
-    message.header.state = NeighbourState::Permanent;
-    message.attributes = vec![
-        NeighbourAttribute::Destination(NeighbourAddress::Inet(address)),
-        NeighbourAttribute::LinkLayerAddress(hardware(address)),
-    ];
-    Message::route(&Route::NewNeighbour(message), CREATE | REPLACE)
+    let neighbour = Attributes::default()
+        .bytes(rt::NDA_DST, &address.octets())
+        .bytes(rt::NDA_LLADDR, &hardware(address));
+    rt::neighbour(link, &neighbour)
 }
 
 /// Gives a link an address, and a route to `other` or to all of its range.
 fn address(own: Ipv4Addr, other: Ipv4Addr, length: u8, link: u32) -> Message {
-    let mut message = AddressMessage::default();
-    message.header.family = AddressFamily::Inet;
-    message.header.prefix_len = length;
-    message.header.index = link;
-    message.attributes = vec![
-        AddressAttribute::Local(IpAddr::V4(own)),
-        AddressAttribute::Address(IpAddr::V4(other)),
-    ];
-    Message::route(&Route::NewAddress(message), CREATE | REPLACE)
+    let address = Attributes::default()
+        .bytes(rt::IFA_LOCAL, &own.octets())
+        .bytes(rt::IFA_ADDRESS, &other.octets());
+    rt::address(link, length, &address)
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -162,45 +138,27 @@ enum Via {
 
 /// A route to one address or to all others, with the address that this side then speaks as.
 fn route(to: Option<Ipv4Addr>, via: Via, own: Ipv4Addr) -> Message {
-    let inet = RouteAddress::Inet;
-    let mut message = RouteMessage::default();
-    message.header = RouteHeader {
-        address_family: AddressFamily::Inet,
-        destination_prefix_length: if to.is_some() { 32 } else { 0 },
-        table: RouteHeader::RT_TABLE_MAIN,
-        protocol: RouteProtocol::Static,
-        kind: RouteType::Unicast,
-        ..RouteHeader::default()
+    let route = Attributes::default().bytes(rt::RTA_PREFSRC, &own.octets());
+    let (length, route) = match to {
+        Some(to) => (32, route.bytes(rt::RTA_DST, &to.octets())),
+        None => (0, route),
     };
-    message.attributes = vec![RouteAttribute::PrefSource(inet(own))];
-    message
-        .attributes
-        .extend(to.map(inet).map(RouteAttribute::Destination));
-    match via {
-        Via::Link(link) => {
-            message.header.scope = RouteScope::Link;
-            message.attributes.push(RouteAttribute::Oif(link));
-        }
-        Via::Gateway(gateway) => {
-            let gateway = RouteAttribute::Gateway(inet(gateway));
-            message.attributes.push(gateway);
-        }
-    }
-    Message::route(&Route::NewRoute(message), CREATE | REPLACE)
+    let (scope, kind, next) = match via {
+        Via::Link(link) => (rt::RT_SCOPE_LINK, rt::RTA_OIF, link.to_ne_bytes()),
+        Via::Gateway(gateway) => (rt::RT_SCOPE_UNIVERSE, rt::RTA_GATEWAY, gateway.octets()),
+    };
+    rt::route(length, scope, &route.bytes(kind, &next))
 }
 
 /// Loopback, which every new namespace has, switched off.
 pub(super) fn loopback_up() -> Message {
-    Message::route(&Route::SetLink(named("lo", true)), 0)
+    set_up("lo")
 }
 
 /// The agent's own link: a bridge without ports, which holds the gateway's address and shows
 /// others that the range is taken.
 pub(super) fn hold(socket: &mut Socket, name: &str, subnet: Subnet) -> Result<(), Errno> {
-    let mut bridge = named(name, true);
-    let kind = vec![LinkInfo::Kind(InfoKind::Bridge)];
-    bridge.attributes.push(LinkAttribute::LinkInfo(kind));
-    match socket.request(&[Message::route(&Route::NewLink(bridge), CREATE | EXCLUSIVE)]) {
+    match socket.request(&[new_link(named(name), &of_kind("bridge"))]) {
         Ok(()) | Err(Errno::EEXIST) => {}
         refused => return refused,
     }
@@ -211,10 +169,10 @@ pub(super) fn hold(socket: &mut Socket, name: &str, subnet: Subnet) -> Result<()
 
 /// The names of all links.
 pub(super) fn names(socket: &mut Socket) -> Result<Vec<String>, Errno> {
-    const IFLA_IFNAME: u16 = 3;
-    let links = socket.list_all(Message::route(&Route::GetLink(LinkMessage::default()), 0))?;
+    let any = rt::link(0, &Attributes::default());
+    let links = socket.list_all(rt::message(rt::RTM_GETLINK, 0, any))?;
     let name = |link: &Vec<u8>| {
-        let name = find(link.get(LINK_HEADER..)?, IFLA_IFNAME)?;
+        let name = find(link.get(LINK_HEADER..)?, rt::IFLA_IFNAME)?;
         let name = name.strip_suffix(&[0]).unwrap_or(name);
         String::from_utf8(name.to_vec()).ok()
     };
@@ -223,13 +181,9 @@ pub(super) fn names(socket: &mut Socket) -> Result<Vec<String>, Errno> {
 
 /// Everything that the machine routes, in any table: networks, and its own addresses.
 pub(super) fn routed(socket: &mut Socket) -> Result<Vec<Subnet>, Errno> {
-    const HEADER: usize = 12;
-    const RTA_DST: u16 = 1;
-    let mut question = RouteMessage::default();
-    question.header.address_family = AddressFamily::Inet;
-    let routes = socket.list_all(Message::route(&Route::GetRoute(question), 0))?;
+    let routes = socket.list_all(rt::routes())?;
     let subnet = |route: &Vec<u8>| {
-        let to = find(route.get(HEADER..)?, RTA_DST)?;
+        let to = find(route.get(ROUTE_HEADER..)?, rt::RTA_DST)?;
         let to = Ipv4Addr::from(*to.first_chunk::<4>()?);
         Some(Subnet::around(to, *route.get(1)?))
     };
@@ -242,20 +196,16 @@ pub(super) fn routed(socket: &mut Socket) -> Result<Vec<Subnet>, Errno> {
 /// wait together.
 pub(super) fn remove(socket: &mut Socket, names: &[String]) -> Result<(), Errno> {
     const DOOMED: u32 = 0xa110_7000;
-    let into_group = |name: &String| {
-        let mut link = named(name, false);
-        link.attributes.push(LinkAttribute::Group(DOOMED));
-        Message::route(&Route::SetLink(link), 0)
-    };
-    let mut group = LinkMessage::default();
-    group.attributes.push(LinkAttribute::Group(DOOMED));
+    let doomed = |link: Attributes| rt::link(0, &link.bytes(rt::IFLA_GROUP, &DOOMED.to_ne_bytes()));
+    let into_group = |name: &String| rt::message(rt::RTM_SETLINK, 0, doomed(named(name)));
     // More answers at once than these would not fit into the socket.
     const AT_ONCE: usize = 64;
     for some in names.chunks(AT_ONCE) {
         let messages: Vec<Message> = some.iter().map(into_group).collect();
         gone_is_fine(socket.request(&messages))?;
     }
-    gone_is_fine(socket.request(&[Message::route(&Route::DelLink(group), 0)]))
+    let group = doomed(Attributes::default());
+    gone_is_fine(socket.request(&[rt::message(rt::RTM_DELLINK, 0, group)]))
 }
 
 fn gone_is_fine(removed: Result<(), Errno>) -> Result<(), Errno> {

@@ -12,6 +12,7 @@ mod namespace;
 mod netlink;
 mod nft;
 mod numbers;
+mod rtnetlink;
 mod rules;
 mod watch;
 

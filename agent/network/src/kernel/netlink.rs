@@ -5,8 +5,6 @@
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use netlink_packet_core::NetlinkSerializable;
-use netlink_packet_route::RouteNetlinkMessage;
 use nix::errno::Errno;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, setsockopt, socket,
@@ -35,16 +33,6 @@ pub(super) struct Message {
 }
 
 impl Message {
-    pub(super) fn route(message: &RouteNetlinkMessage, flags: u16) -> Self {
-        let mut payload = vec![0; message.buffer_len()];
-        message.serialize(&mut payload);
-        Self {
-            kind: message.message_type(),
-            flags: REQUEST | ACK | flags,
-            payload,
-        }
-    }
-
     fn write(&self, sequence: u32, to: &mut Vec<u8>) {
         let length = u32::try_from(HEADER + self.payload.len()).unwrap_or(u32::MAX);
         to.extend(length.to_ne_bytes());
