@@ -3,15 +3,17 @@
 # image.
 #
 #   bash packaging/build.sh                    builds the program, too; needs musl-gcc (musl-tools)
+#   bash packaging/build.sh --machine aarch64  for another kind of machine; docs/install.md has the tools
 #   bash packaging/build.sh --program FILE     packs a program that was built before
 #   bash packaging/build.sh --out DIR          puts everything elsewhere
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-out=target/packages program='' compression=xz level=6
+out=target/packages program='' compression=xz level=6 machine=$(uname -m)
 while [ $# -gt 0 ]; do
     case $1 in
         --program) program=$2; shift 2;;
+        --machine) machine=$2; shift 2;;
         --out) out=$2; shift 2;;
         --fast) compression=gzip level=1; shift;;
         *) echo "packaging/build.sh: what is $1? See its first lines" >&2; exit 2;;
@@ -19,19 +21,23 @@ while [ $# -gt 0 ]; do
 done
 
 # --- The program ---------------------------------------------------------------------------
-machine=$(uname -m)
+. packaging/machine.sh
 if [ -z "$program" ]; then
     target=$machine-unknown-linux-musl
-    if ! command -v musl-gcc > /dev/null; then
-        echo 'packaging/build.sh: needs musl-gcc; install musl-tools' >&2
-        exit 1
+    if [ -z "$emulator" ]; then
+        cc=musl-gcc
+        need "$cc" musl-tools
+    else
+        cc=$machine-linux-musl-gcc
+        need "$cc" "musl-dev:$arch, after dpkg --add-architecture $arch"
     fi
+    need "${cross}gcc" "gcc-${machine/_/-}-linux-gnu"
     rustup target add "$target" > /dev/null
-    CC=musl-gcc cargo build --release --locked --bin allot --target "$target" --target-dir target/static
+    env "CC_${target//-/_}=$cc" cargo build --release --locked --bin allot --target "$target" \
+        --target-dir target/static --config "target.$target.linker='${cross}gcc'"
     program=target/static/$target/release/allot
 fi
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
-case $machine in x86_64) arch=amd64;; aarch64) arch=arm64;; *) arch=$machine;; esac
 mkdir -p "$out"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -41,12 +47,12 @@ root=$work/root
 mkdir -p "$root"/usr/{bin,lib/systemd/system,share/{man/man1,doc/allot/examples}} "$root/etc/allot"
 mkdir -p "$root"/usr/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
 install -m 755 "$program" "$root/usr/bin/allot"
-strip "$root/usr/bin/allot" 2> /dev/null || true
+"${cross}strip" "$root/usr/bin/allot" 2> /dev/null || true
 allot=$root/usr/bin/allot
-"$allot" manual --all "$root/usr/share/man/man1"
+${emulator:+"$emulator"} "$allot" manual --all "$root/usr/share/man/man1"
 gzip -9n "$root"/usr/share/man/man1/*
 # By their bare name the scripts find what is installed.
-complete() { (PATH="$root/usr/bin:$PATH" && allot completions "$1"); }
+complete() { (cd "$root/usr/bin" && PATH="$PWD:$PATH" && ${emulator:+"$emulator"} allot completions "$1"); }
 complete bash > "$root/usr/share/bash-completion/completions/allot"
 complete zsh > "$root/usr/share/zsh/vendor-completions/_allot"
 complete fish > "$root/usr/share/fish/vendor_completions.d/allot.fish"

@@ -1,13 +1,22 @@
 #!/usr/bin/env bash
 # Whether the packed program needs nothing but a kernel: it runs a cluster and a task in an empty root,
-# and in a virtual machine whose disk holds it and busybox.
+# and the demo in a virtual machine whose disk holds it and busybox. Takes root.
 #
 #   bash packaging/build.sh && bash packaging/check.sh
+#   bash packaging/check.sh aarch64     for another kind of machine, the virtual one alone
 set -euo pipefail
 cd "$(dirname "$0")/.."
+machine=${1:-$(uname -m)}
+. packaging/machine.sh
+case $machine in
+    aarch64) board=virt cpu=cortex-a72 console=ttyAMA0 qemu='qemu-system-arm';;
+    *) board=q35 cpu=max console=ttyS0 qemu='qemu-system-x86';;
+esac
+need "qemu-system-$machine" "$qemu"
+need cpio cpio
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-tar -xzf target/packages/allot-*.tar.gz -C "$work" --wildcards '*/bin/allot'
+tar -xzf target/packages/allot-*-"$machine".tar.gz -C "$work" --wildcards '*/bin/allot'
 program=$(echo "$work"/allot-*/bin/allot)
 size=$(stat -c %s "$program")
 echo "the program has $((size / 1000000)) MB"
@@ -17,7 +26,7 @@ echo "the program has $((size / 1000000)) MB"
 root=$work/root
 mkdir -p "$root"/{proc,sys,dev,tmp}
 cp "$program" "$root/allot"
-unshare --net --mount --pid --fork sh -euc '
+[ -n "$emulator" ] || unshare --net --mount --pid --fork sh -euc '
     ip link set lo up
     mount -t proc proc "$1/proc"
     mount --rbind /dev "$1/dev"
@@ -29,27 +38,49 @@ unshare --net --mount --pid --fork sh -euc '
 ' sh "$root"
 
 # --- A machine with a kernel ------------------------------------------------------------------
-kernel=target/cgroup2/vmlinuz
-[ -e "$kernel" ] || { echo 'agent/tests/cgroup2/run.sh brings the kernel; run it first' >&2; exit 1; }
-rm -rf "$root" && mkdir -p "$root"/{proc,sys,dev,tmp,bin}
+# Both out of Debian's packages: nothing of them is installed here.
+debian=target/bare-$machine
+if [ ! -e "$debian" ]; then
+    linux=$(apt-cache depends "linux-image-cloud-$arch:$arch" | sed -n 's/.*Depends: \(linux-image-[0-9][^:]*\).*/\1/p')
+    (cd "$work" && apt-get download -qq "$linux:$arch" "busybox-static:$arch")
+    for package in "$work"/*.deb; do dpkg-deb --extract "$package" "$work/debian"; done
+    mv "$work/debian" "$debian"
+fi
+rm -rf "$root" && mkdir -p "$root"/{disk,bin}
 cp "$program" "$root/bin/allot"
-cp "$(command -v busybox)" "$root/bin/busybox"
+find "$debian" \( -path '*/bin/busybox' -o -name 'overlay.ko*' \) -exec cp {} "$root/bin" \;
+# Containers from images cannot leave the kernel's first file system.
 cat > "$root/init" << 'END'
 #!/bin/busybox sh
-b=/bin/busybox
-$b mount -t proc proc /proc
-$b mount -t sysfs sys /sys
-$b mount -t devtmpfs dev /dev
-$b mount -t cgroup2 cgroup2 /sys/fs/cgroup
-$b ip link set lo up
-/bin/allot local --data /data > /tmp/log 2>&1 &
-while ! $b grep -q 'ready batch' /tmp/log; do $b sleep 1; done
-/bin/allot run --cpus 0.1 --mem 64 -- /bin/allot --version > /tmp/answer 2>&1
-echo "in a bare machine: $($b cat /tmp/answer)"
-$b poweroff -f
+/bin/busybox --install -s /bin
+mount -t tmpfs -o mode=755 disk /disk
+cp -a /bin /disk
+exec switch_root /disk /bin/sh /bin/check
+END
+cat > "$root/bin/check" << 'END'
+export PATH=/bin
+mkdir -m 1777 /proc /sys /dev /tmp /etc
+echo '127.0.0.1 localhost' > /etc/hosts
+mount -t proc proc /proc
+mount -t sysfs sys /sys
+mount -t devtmpfs dev /dev
+mount -t cgroup2 cgroup2 /sys/fs/cgroup
+insmod /bin/overlay.ko*
+ip link set lo up
+allot local --data /data > /tmp/log 2>&1 &
+until grep -q 'ready batch' /tmp/log; do sleep 1; done
+task() { allot run --cpus 0.1 --mem 64 -- "$@" 2>&1; }
+echo "in a bare machine: $(task allot --version)"
+echo "what the filter of system calls refuses: $(unshare -U true && task unshare -U true)"
+kill $! && wait
+{ allot demo --exit 2>&1 && echo 'the demo holds'; } | cat
+poweroff -f
 END
 chmod +x "$root/init"
 (cd "$root" && find . | cpio --quiet -o -H newc | gzip -1) > "$work/disk"
-timeout 300 qemu-system-x86_64 -machine q35,accel=tcg -cpu max -smp 2 -m 2048 -nographic -no-reboot \
-    -kernel "$kernel" -initrd "$work/disk" -append 'console=ttyS0 quiet panic=-1' | tee "$work/console"
+timeout 500 "qemu-system-$machine" -machine "$board,accel=tcg" -cpu "$cpu" -smp 2 -m 4096 -nic none \
+    -nographic -no-reboot -kernel "$debian"/boot/vmlinuz-* -initrd "$work/disk" \
+    -append "console=$console quiet panic=-1" < /dev/null | tee "$work/console"
 grep -q 'in a bare machine: allot ' "$work/console"
+grep -q 'refuses: .*not permitted' "$work/console"
+grep -q 'the demo holds' "$work/console"

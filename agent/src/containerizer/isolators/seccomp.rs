@@ -20,13 +20,19 @@ use super::filter::{Answer, filter};
 use super::{Host, Isolate, IsolationSpec, namespaces};
 use crate::isolation::Isolator;
 
+/// The crate `libc` lacks it for musl on this machine.
+#[cfg(target_arch = "aarch64")]
+const SYS_KEXEC_FILE_LOAD: i64 = 294;
+#[cfg(not(target_arch = "aarch64"))]
+const SYS_KEXEC_FILE_LOAD: i64 = libc::SYS_kexec_file_load;
+
 /// Refused always.
 const NEVER: [i64; 11] = [
     libc::SYS_add_key,
     libc::SYS_io_uring_enter,
     libc::SYS_io_uring_register,
     libc::SYS_io_uring_setup,
-    libc::SYS_kexec_file_load,
+    SYS_KEXEC_FILE_LOAD,
     libc::SYS_kexec_load,
     libc::SYS_keyctl,
     libc::SYS_lookup_dcookie,
