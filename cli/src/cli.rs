@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use futures_util::FutureExt as _;
 
 use crate::context::{self, COMMON, Connection, Context};
 use crate::{
@@ -193,38 +194,40 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     } else {
         Context::new(cli.connection)
     };
-    match cli.command {
-        Command::Master(args) => roles::master::run(&ctx, args).await,
-        Command::Agent(args) => roles::agent::run(&ctx, *args).await,
-        Command::Local(args) => local::run(args).await,
-        Command::Demo(args) => demo::run(args).await,
-        Command::Services(args) => roles::services::run(&ctx, args).await,
-        Command::Batch(args) => roles::batch::run(&ctx, args).await,
-        Command::Spark(args) => roles::spark::run(&ctx, args).await,
-        Command::Run(args) => run::run(&ctx, args).await,
-        Command::App(args) => app::run(&ctx, args).await,
-        Command::Job(args) => job::run(&ctx, args).await,
-        Command::Node(args) => node::run(&ctx, args).await,
-        Command::Image(args) => image::run(&ctx, args).await,
-        Command::Framework(args) => framework::run(&ctx, args).await,
-        Command::Task(args) => task::run(&ctx, args).await,
-        Command::Role(args) => role::run(&ctx, args).await,
-        Command::Top => top::run(&ctx).await,
-        Command::Events(args) => events::run(&ctx, &args).await,
-        Command::Setup(args) => setup::run(args).await,
-        Command::Login(args) => access::login(&ctx, args).await,
-        Command::Whoami => access::whoami(&ctx).await,
-        Command::User(args) => access::user::run(&ctx, args).await,
-        Command::Token(args) => access::token::run(&ctx, args).await,
-        Command::Ca(args) => access::authority::run(&ctx, args).await,
-        Command::Secure(args) => access::secure::run(&ctx, args).await,
-        Command::Why(args) => why::run(&ctx, &args).await,
-        Command::Sim(args) => sim::run(&ctx, &args),
-        Command::InstallCondor(args) => condor::install(&args),
-        Command::Serve(args) => serve::run(&args).await,
-        Command::Manual(args) => manual::run(&args),
-        Command::Completions(args) => completions::run(&args),
-    }
+    // In boxes: else all commands become one function, which takes long to optimise.
+    let command = match cli.command {
+        Command::Master(args) => roles::master::run(&ctx, args).boxed_local(),
+        Command::Agent(args) => roles::agent::run(&ctx, *args).boxed_local(),
+        Command::Local(args) => local::run(args).boxed_local(),
+        Command::Demo(args) => demo::run(args).boxed_local(),
+        Command::Services(args) => roles::services::run(&ctx, args).boxed_local(),
+        Command::Batch(args) => roles::batch::run(&ctx, args).boxed_local(),
+        Command::Spark(args) => roles::spark::run(&ctx, args).boxed_local(),
+        Command::Run(args) => run::run(&ctx, args).boxed_local(),
+        Command::App(args) => app::run(&ctx, args).boxed_local(),
+        Command::Job(args) => job::run(&ctx, args).boxed_local(),
+        Command::Node(args) => node::run(&ctx, args).boxed_local(),
+        Command::Image(args) => image::run(&ctx, args).boxed_local(),
+        Command::Framework(args) => framework::run(&ctx, args).boxed_local(),
+        Command::Task(args) => task::run(&ctx, args).boxed_local(),
+        Command::Role(args) => role::run(&ctx, args).boxed_local(),
+        Command::Top => top::run(&ctx).boxed_local(),
+        Command::Events(ref args) => events::run(&ctx, args).boxed_local(),
+        Command::Setup(args) => setup::run(args).boxed_local(),
+        Command::Login(args) => access::login(&ctx, args).boxed_local(),
+        Command::Whoami => access::whoami(&ctx).boxed_local(),
+        Command::User(args) => access::user::run(&ctx, args).boxed_local(),
+        Command::Token(args) => access::token::run(&ctx, args).boxed_local(),
+        Command::Ca(args) => access::authority::run(&ctx, args).boxed_local(),
+        Command::Secure(args) => access::secure::run(&ctx, args).boxed_local(),
+        Command::Why(ref args) => why::run(&ctx, args).boxed_local(),
+        Command::Sim(args) => return sim::run(&ctx, &args),
+        Command::InstallCondor(args) => return condor::install(&args),
+        Command::Serve(ref args) => serve::run(args).boxed_local(),
+        Command::Manual(args) => return manual::run(&args),
+        Command::Completions(args) => return completions::run(&args),
+    };
+    command.await
 }
 
 #[cfg(test)]

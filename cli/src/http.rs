@@ -8,10 +8,9 @@ use std::time::Duration;
 use allotment_security::Credentials;
 use anyhow::Context as _;
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 
 use crate::exit::Failure;
@@ -141,10 +140,6 @@ pub(crate) async fn open(
     };
     let broke =
         |error: hyper::Error| peer.unreachable(&base, &format!("the connection broke ({error})"));
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(broke)?;
-    tokio::spawn(connection);
     let request = Request::builder()
         .method(method)
         .uri(uri.path_and_query().map_or("/", |p| p.as_str()))
@@ -155,8 +150,9 @@ pub(crate) async fn open(
     } else {
         request
     };
-    let request = request.body(Full::new(body.unwrap_or_default()))?;
-    let answer = tokio::time::timeout(ANSWER_TIMEOUT, sender.send_request(request)).await;
+    let request = request.body(body.unwrap_or_default().into())?;
+    let asking = allotment_security::http::ask(Box::pin(stream), request);
+    let answer = tokio::time::timeout(ANSWER_TIMEOUT, asking).await;
     let answer = answer.map_err(|_| {
         let cause = format!("no answer within {} s", ANSWER_TIMEOUT.as_secs());
         peer.unreachable(&base, &cause)

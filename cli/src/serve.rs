@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use allotment_security::{Credentials, Incoming};
 use anyhow::Context as _;
 use axum::Router;
 use axum::body::Body;
@@ -55,8 +56,8 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
         })?;
     let address = listener.local_addr()?;
     output::line(&format!("ready serve http://{address}"))?;
-    axum::serve(listener, router(root))
-        .with_graceful_shutdown(ended)
+    Incoming::new(listener, Credentials::none())
+        .serve(router(root), Box::pin(ended))
         .await?;
     Ok(ExitCode::SUCCESS)
 }

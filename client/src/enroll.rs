@@ -56,7 +56,7 @@ impl Seeker for Applicant<'_> {
         let endpoint = endpoint(url, CONNECT_TIMEOUT, KEEP_ALIVE);
         let endpoint = endpoint.map_err(|error| cannot(innermost(&error)))?;
         let connected = match self {
-            Self::Newcomer(dial) => endpoint.connect_with_connector(dial.clone()).await,
+            Self::Newcomer(dial) => dial.clone().connect(&endpoint).await,
             Self::Known(credentials) => credentials.connect(&endpoint, Kind::Master).await,
         };
         connected.map_err(|error| cannot(innermost(&error)))

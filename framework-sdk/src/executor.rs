@@ -302,7 +302,7 @@ impl Driver {
         said: &mut mpsc::UnboundedReceiver<Said>,
     ) -> Ended {
         let lost = |error: &dyn std::fmt::Display| Ended::Lost(error.to_string());
-        let channel = match self.endpoint.connect().await {
+        let channel = match allotment_security::dial::connect_clear(&self.endpoint).await {
             Ok(channel) => channel,
             Err(error) => return lost(&error),
         };

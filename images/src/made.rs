@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
+use allotment_security::{Credentials, Incoming};
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -156,7 +157,8 @@ impl Made {
     /// The listener is of no use.
     pub async fn serve(self, listener: TcpListener) -> io::Result<()> {
         let router = Router::new().fallback(answer).with_state(self);
-        axum::serve(listener, router).await
+        let incoming = Incoming::new(listener, Credentials::none());
+        incoming.serve_until_dropped(router).await
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
@@ -66,17 +67,24 @@ impl Credentials {
     ///
     /// # Errors
     /// As [`Self::open`].
-    pub async fn connect(
+    pub fn connect<'a>(
         &self,
-        endpoint: &Endpoint,
+        endpoint: &'a Endpoint,
         kind: Kind,
-    ) -> Result<Channel, tonic::transport::Error> {
+    ) -> BoxFuture<'a, Result<Channel, tonic::transport::Error>> {
         if self.are_there() {
-            endpoint.connect_with_connector(self.dial(kind)).await
+            self.dial(kind).connect(endpoint)
         } else {
-            endpoint.connect().await
+            connect_clear(endpoint)
         }
     }
+}
+
+/// Connects an endpoint without TLS. Boxed, as [all of HTTP](crate::http).
+pub fn connect_clear(
+    endpoint: &Endpoint,
+) -> BoxFuture<'_, Result<Channel, tonic::transport::Error>> {
+    Box::pin(endpoint.connect())
 }
 
 impl Dial {
@@ -89,6 +97,14 @@ impl Dial {
             trust: Trust::Newcomer(newcomer(fingerprint)?),
             patience: None,
         })
+    }
+
+    /// Connects an endpoint, `http://host:port`.
+    pub fn connect(
+        self,
+        endpoint: &Endpoint,
+    ) -> BoxFuture<'_, Result<Channel, tonic::transport::Error>> {
+        Box::pin(endpoint.connect_with_connector(self))
     }
 
     /// Gives up after this time.

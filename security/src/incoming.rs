@@ -24,6 +24,7 @@ use tracing::debug;
 
 use crate::clock;
 use crate::credentials::Credentials;
+use crate::crowd::{Crowd, Place, Yields};
 use crate::identity::Identity;
 use crate::verify::{Worthless, identify};
 
@@ -63,6 +64,8 @@ pub struct Peer {
 pub struct Accepted {
     stream: Either,
     peer: Peer,
+    /// Among those without a certificate.
+    place: Option<Place>,
 }
 
 #[derive(Debug)]
@@ -78,6 +81,10 @@ pub struct Incoming {
     credentials: Credentials,
     ready: mpsc::Receiver<Accepted>,
     sender: mpsc::Sender<Accepted>,
+    /// Counted apart, and here the oldest yields: else a task could lock out the agent whose address
+    /// it shares.
+    opening: Crowd,
+    uncertified: Crowd,
 }
 
 impl Incoming {
@@ -89,6 +96,8 @@ impl Incoming {
             credentials,
             ready,
             sender,
+            opening: Crowd::new("that say nothing"),
+            uncertified: Crowd::new("without a certificate"),
         }
     }
 
@@ -99,6 +108,7 @@ impl Incoming {
         }
         let clear = move |stream| Accepted {
             stream: Either::Clear(stream),
+            place: None,
             peer: Peer {
                 address,
                 is_encrypted: false,
@@ -108,7 +118,8 @@ impl Incoming {
         let Some((config, roots)) = self.credentials.server() else {
             return Some(clear(stream));
         };
-        let sender = self.sender.clone();
+        let (sender, uncertified) = (self.sender.clone(), self.uncertified.clone());
+        let place = self.opening.enter(address.ip(), Yields::Oldest)?;
         tokio::spawn(async move {
             let opening = async {
                 let mut first = [0];
@@ -127,6 +138,7 @@ impl Incoming {
                 };
                 Ok(Accepted {
                     stream: Either::Tls(Box::new(stream)),
+                    place: None,
                     peer: Peer {
                         address,
                         is_encrypted: true,
@@ -134,12 +146,23 @@ impl Incoming {
                     },
                 })
             };
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, opening).await {
-                // The server is gone only when it stops.
-                Ok(Ok(accepted)) => drop(sender.send(accepted).await),
-                Ok(Err(error)) => debug!(%address, %error, "a connection came to nothing"),
-                Err(_) => debug!(%address, "a connection said nothing"),
+            let opened = tokio::select! {
+                opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, opening) => opened,
+                () = place.lost() => return,
+            };
+            let mut accepted = match opened {
+                Ok(Ok(accepted)) => accepted,
+                Ok(Err(error)) => return debug!(%address, %error, "a connection came to nothing"),
+                Err(_) => return debug!(%address, "a connection said nothing"),
+            };
+            if !matches!(accepted.peer.certified, Certified::Somebody(_)) {
+                accepted.place = uncertified.enter(address.ip(), Yields::Newest);
+                if accepted.place.is_none() {
+                    return;
+                }
             }
+            // The server is gone only when it stops.
+            let _ = sender.send(accepted).await;
         });
         None
     }

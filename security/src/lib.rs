@@ -7,6 +7,7 @@
 //! - [`origin`]: requests that a browser sends for a foreign page.
 //! - [`verify`]: whether a certificate is worth anything now.
 //! - [`incoming`]: connections on a port that takes TLS and clear text; [`dial`]: the other side.
+//! - [`http`]: servers and clients on such connections. `crowd`: how many one stranger may have.
 //! - [`site`]: an operator's own certificate. `tickets`: whoever comes again. [`sealed`]: secrets at
 //!   rest.
 //!
@@ -15,7 +16,9 @@
 pub mod authority;
 mod clock;
 pub mod credentials;
+mod crowd;
 pub mod dial;
+pub mod http;
 pub mod identity;
 pub mod incoming;
 pub mod invitation;

@@ -274,3 +274,59 @@ async fn who_connects_and_says_nothing_keeps_nobody_waiting() {
         assert!(matches!(stream.read(&mut [0]).await, Ok(0) | Err(_)));
     }
 }
+
+/// From an address that has a limit.
+async fn from_afar(last: u8, at: SocketAddr) -> TcpStream {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, last], 0).into()).unwrap();
+    socket.connect(at).await.unwrap()
+}
+
+/// The connection, if the server takes it.
+async fn stranger(last: u8, at: SocketAddr) -> Option<TcpStream> {
+    let mut stream = from_afar(last, at).await;
+    stream.write_all(b"G").await.ok()?;
+    stream.read_exact(&mut [0]).await.ok()?;
+    Some(stream)
+}
+
+#[tokio::test]
+async fn one_address_keeps_only_so_many_connections_without_a_certificate() {
+    let authority = Authority::make(now()).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let at = listener.local_addr().unwrap();
+    let mut incoming = Incoming::new(listener, good(&authority, Kind::Master));
+    tokio::spawn(async move {
+        while let Some(Ok(mut accepted)) = incoming.next().await {
+            tokio::spawn(async move {
+                let _ = accepted.write_all(b"!").await;
+                let _ = accepted.read_to_end(&mut Vec::new()).await;
+            });
+        }
+    });
+    let mut held = Vec::new();
+    while let Some(stream) = stranger(2, at).await {
+        held.push(stream);
+        assert!(held.len() <= 1024);
+    }
+    assert!(held.len() >= 100, "{}", held.len());
+    assert!(stranger(3, at).await.is_some(), "another address");
+
+    // An agent behind the stranger's address still gets in.
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = relay.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        let (mut near, _) = relay.accept().await.unwrap();
+        let _ = tokio::io::copy_bidirectional(&mut near, &mut from_afar(2, at).await).await;
+    });
+    let agent = good(&authority, Kind::Agent);
+    answers(agent.open(Kind::Master, "127.0.0.1", port).await)
+        .await
+        .unwrap();
+
+    // What is closed counts no more.
+    let mut last = held.pop().unwrap();
+    last.shutdown().await.unwrap();
+    assert_eq!(last.read(&mut [0]).await.unwrap(), 0);
+    assert!(stranger(2, at).await.is_some());
+}

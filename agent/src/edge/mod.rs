@@ -39,7 +39,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use allotment_client::guard::Guard;
-use allotment_security::{Incoming, Peer};
+use allotment_security::Incoming;
 use allotment_types::{Name, Resources};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -231,9 +231,8 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
     let router = router.layer(axum::middleware::from_fn_with_state(asked, guard::gate));
     let incoming = Incoming::new(listener, config.credentials.clone());
     let server = tokio::spawn(async move {
-        let router = router.into_make_service_with_connect_info::<Peer>();
         // Ends with the task; accept errors are retried inside.
-        let _ = axum::serve(incoming, router).await;
+        let _ = incoming.serve_until_dropped(router).await;
     });
     let fence = leader::Fence::new(home::Home::read(&work_dir), config.credentials);
     let driver = driver::Driver {

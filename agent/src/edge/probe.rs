@@ -4,9 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::Empty;
-use hyper_util::rt::TokioIo;
+use allotment_security::http::{Body, ask};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -222,17 +220,12 @@ async fn get<S>(stream: S, port: u16, path: String) -> Result<Probed, String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
     let request = http::Request::get(path)
         .header(http::header::HOST, format!("localhost:{port}"))
         .header(http::header::USER_AGENT, "allotment-agent")
-        .body(Empty::<Bytes>::new())
+        .body(Body::empty())
         .map_err(|error| error.to_string())?;
-    let connection = tokio::spawn(connection);
-    let answer = sender.send_request(request).await;
-    connection.abort();
+    let answer = ask(Box::pin(stream), request).await;
     let answer = answer.map_err(|error| error.to_string())?;
     Ok(Probed::Http(answer.status().as_u16()))
 }

@@ -5,16 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_security::http::{Body, Pool};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
@@ -29,13 +26,11 @@ const REDIRECTS_MAX: usize = 20;
 /// Some servers answer nobody who does not say who he is.
 const USER_AGENT: &str = concat!("allotment/", env!("CARGO_PKG_VERSION"));
 
-type Https = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
-
 /// A client that trusts this machine's certificate authorities, and those in a file of the
 /// operator's.
 #[derive(Debug, Clone)]
 pub(super) struct Downloader {
-    client: Https,
+    client: Pool,
     tls: Arc<ClientConfig>,
     proxies: Proxies,
 }
@@ -66,13 +61,8 @@ impl Downloader {
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots)
             .with_no_client_auth();
-        let connector = hyper_rustls::HttpsConnectorBuilder::new()
-            .with_tls_config(config.clone())
-            .https_or_http()
-            .enable_http1()
-            .build();
         Ok(Self {
-            client: Client::builder(TokioExecutor::new()).build(connector),
+            client: Pool::of_web(config.clone()),
             tls: Arc::new(config),
             proxies,
         })
@@ -100,7 +90,7 @@ impl Downloader {
         match self.proxies.of(request.uri()) {
             Some(proxy) => proxy::get(proxy, request, &self.tls).await,
             None => {
-                let response = self.client.request(request).await;
+                let response = self.client.request(request.map(Body::new)).await;
                 response.map_err(|error| chain(&error))
             }
         }

@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use allotment_security::http::{self as client, Body};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, Uri, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -157,10 +157,6 @@ async fn tunnel(
 ) -> Result<TokioIo<hyper::upgrade::Upgraded>, String> {
     let host = target.host().unwrap_or_default();
     let authority = format!("{host}:{}", target.port_u16().unwrap_or(443));
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| chain(&error))?;
-    tokio::spawn(connection.with_upgrades());
     let mut request = Request::builder()
         .method(Method::CONNECT)
         .uri(&authority)
@@ -169,9 +165,9 @@ async fn tunnel(
         request = request.header(header::PROXY_AUTHORIZATION, authorization);
     }
     let request = request
-        .body(Full::default())
+        .body(Body::empty())
         .map_err(|error| error.to_string())?;
-    let response = SendRequest::<Full<Bytes>>::send_request(&mut sender, request).await;
+    let response = client::ask(Box::pin(stream), request).await;
     let response = response.map_err(|error| chain(&error))?;
     if !response.status().is_success() {
         return Err(format!(
@@ -209,12 +205,7 @@ where
         .map_err(|_| format!("cannot be asked for {line}"))?;
     let host = HeaderValue::try_from(authority).map_err(|error| error.to_string())?;
     request.headers_mut().insert(header::HOST, host);
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| chain(&error))?;
-    // Ends with the answer's body.
-    tokio::spawn(connection);
-    let response = sender.send_request(request).await;
+    let response = client::ask(Box::pin(stream), request.map(Body::new)).await;
     response.map_err(|error| chain(&error))
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_framework_sdk::security::{Incoming, Peer, refuse_foreign_pages};
+use allotment_framework_sdk::security::{Incoming, refuse_foreign_pages};
 use allotment_framework_sdk::{Cluster, Election, Standing, Terms};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -184,14 +184,10 @@ async fn serve(
     let router = proxy
         .router()
         .layer(axum::middleware::from_fn(refuse_foreign_pages));
-    let server = axum::serve(
-        incoming,
-        router.into_make_service_with_connect_info::<Peer>(),
-    );
     tokio::select! {
         // Dropping the server closes its connections; callers see that it stopped.
         ended = life => ended,
-        served = std::future::IntoFuture::into_future(server) => Err(Died {
+        served = incoming.serve_until_dropped(router) => Err(Died {
             reason: match served {
                 Ok(()) => "its port was closed".to_owned(),
                 Err(error) => error.to_string(),

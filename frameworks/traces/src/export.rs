@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_framework_sdk::security::Pool;
 use http::{HeaderName, HeaderValue, Request, Uri};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -77,10 +76,7 @@ pub(crate) fn start(
         return Ok(None);
     };
     let head = head(&endpoint)?;
-    let connector = hyper_rustls::HttpsConnectorBuilder::new()
-        .with_tls_config(tls().map_err(|why| why.to_string())?);
-    let connector = connector.https_or_http().enable_http1().build();
-    let client = Client::builder(TokioExecutor::new()).build(connector);
+    let client = Pool::of_web(tls().map_err(|why| why.to_string())?);
     let mut resource =
         std::collections::BTreeMap::from([("service.name".to_owned(), service.to_owned())]);
     resource.extend(pairs("RESOURCE_ATTRIBUTES"));
@@ -99,7 +95,7 @@ pub(crate) fn start(
             let scope =
                 json!({ "scope": { "name": "allotment" }, "spans": spans.collect::<Vec<_>>() });
             let body = json!({ "resourceSpans": [{ "resource": { "attributes": resource }, "scopeSpans": [scope] }] });
-            let posting = client.request(head.clone().map(|()| body.to_string()));
+            let posting = client.request(head.clone().map(|()| body.to_string().into()));
             let refusal = match tokio::time::timeout(TIMEOUT, posting).await {
                 Ok(Ok(answer)) if answer.status().is_success() => None,
                 Ok(Ok(answer)) => Some(answer.status().to_string()),

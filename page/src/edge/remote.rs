@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use allotment_client::channel::{endpoint, innermost};
 use allotment_master::core::rows::{FrameworkRow, Summary, TaskDetail};
+use allotment_security::http::ask;
 use allotment_security::{Credentials, Kind};
 use axum::body::{Body, to_bytes};
 use bytes::Bytes;
 use http::{Method, StatusCode, Uri, header};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tonic::transport::Channel;
 
@@ -121,9 +121,7 @@ impl Remote {
             let uri: Uri = self.url.parse()?;
             let place = uri.authority().ok_or("the address has no host")?;
             let port = place.port_u16().unwrap_or(80);
-            let stream = TokioIo::new(self.trust.open(self.kind, place.host(), port).await?);
-            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-            tokio::spawn(connection);
+            let stream = Box::pin(self.trust.open(self.kind, place.host(), port).await?);
             let mut request = http::Request::builder()
                 .method(method)
                 .uri(target)
@@ -133,7 +131,7 @@ impl Remote {
             if let Some(voucher) = &self.voucher {
                 request = request.header(header::AUTHORIZATION, voucher);
             }
-            let answer = sender.send_request(request.body(Body::from(body))?).await?;
+            let answer = ask(stream, request.body(Body::from(body))?).await?;
             let status = answer.status();
             let body = to_bytes(Body::new(answer.into_body()), ANSWER_LEN_MAX).await?;
             Ok::<_, axum::BoxError>((status, body))

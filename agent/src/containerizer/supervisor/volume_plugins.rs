@@ -8,10 +8,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use allotment_security::http::{Body, ask};
 use anyhow::Context as _;
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt, Limited};
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
 
@@ -106,14 +105,11 @@ impl VolumePlugins {
             let stream = UnixStream::connect(&socket).await;
             let stream =
                 stream.with_context(|| format!("no plugin listens at {}", socket.display()))?;
-            let (mut sender, connection) =
-                hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-            tokio::spawn(connection);
             let request = http::Request::post(format!("/VolumeDriver.{what}"))
                 .header(http::header::HOST, "plugin")
                 .header(http::header::CONTENT_TYPE, "application/json")
-                .body(Full::new(Bytes::from(body.to_string())))?;
-            let (head, body) = sender.send_request(request).await?.into_parts();
+                .body(Body::from(body.to_string()))?;
+            let (head, body) = ask(Box::pin(stream), request).await?.into_parts();
             let body = Limited::new(body, ANSWER_LEN_MAX).collect().await;
             let body = body.map_err(|error| anyhow::anyhow!(error))?.to_bytes();
             let answer: Value = serde_json::from_slice(&body).unwrap_or_default();

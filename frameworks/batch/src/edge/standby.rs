@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::security::{
-    ASKED_BY, Credentials, Dial, Guard, Kind, Object, Peer, Right,
+    ASKED_BY, Credentials, Guard, Kind, Object, Peer, Pool, Right,
 };
 use allotment_proto::MESSAGE_LEN_MAX;
 use axum::body::Body;
@@ -48,7 +48,7 @@ pub(crate) struct Proxy {
     stage: watch::Receiver<Stage>,
     /// `host:port`
     here: String,
-    client: Client<Dial, Body>,
+    client: Pool,
     guard: Guard,
     credentials: Credentials,
 }
@@ -62,17 +62,17 @@ impl Proxy {
     /// For the process that others reach at `url`.
     pub(crate) fn new(stage: watch::Receiver<Stage>, url: &str, credentials: &Credentials) -> Self {
         let connector = credentials.dial(Kind::Program).within(CONNECT_TIMEOUT);
-        let client = Client::builder(TokioExecutor::new())
+        let mut settings = Client::builder(TokioExecutor::new());
+        settings
             // gRPC needs it, and whoever serves the rest speaks it too.
             .http2_only(true)
             .timer(hyper_util::rt::TokioTimer::new())
             .http2_keep_alive_interval(KEEPALIVE)
-            .http2_keep_alive_timeout(KEEPALIVE)
-            .build(connector);
+            .http2_keep_alive_timeout(KEEPALIVE);
         Self {
             stage,
             here: place(url).to_owned(),
-            client,
+            client: Pool::with(&settings, connector),
             guard: Guard::new(credentials.clone()),
             credentials: credentials.clone(),
         }

@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 use allotment_framework_sdk::cluster::Cluster;
 
-use allotment_framework_sdk::security::{Guard, Incoming, Peer, refuse_foreign_pages};
+use allotment_framework_sdk::security::{Guard, Incoming, refuse_foreign_pages};
 use allotment_framework_sdk::{Capability, Store, Terms};
 
 use allotment_images::Tags;
@@ -149,11 +149,10 @@ pub async fn start_with(config: Config, tags: Option<Tags>) -> Result<Running, S
     let mut server_stop = stopped.clone();
     let server = tokio::spawn(async move {
         let router = http::router(service).layer(axum::middleware::from_fn(refuse_foreign_pages));
-        let router = router.into_make_service_with_connect_info::<Peer>();
-        let served = axum::serve(incoming, router).with_graceful_shutdown(async move {
+        let stop = Box::pin(async move {
             let _ = server_stop.wait_for(|stop| *stop).await;
         });
-        if let Err(error) = served.await {
+        if let Err(error) = incoming.serve(router, stop).await {
             error!(%error, "HTTP is no longer served");
         }
     });

@@ -5,14 +5,12 @@
 
 use std::time::Duration;
 
-use allotment_framework_sdk::security::{Credentials, Dial, Kind};
+use allotment_framework_sdk::security::{Credentials, Kind, Pool};
 use axum::body::Body;
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header,
 };
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 
 use crate::core::answer::Answer;
 
@@ -45,7 +43,7 @@ pub(super) enum Unanswered {
 
 /// Connections to leaders.
 #[derive(Debug)]
-pub(super) struct Proxy(Client<Dial, Body>);
+pub(super) struct Proxy(Pool);
 
 /// `host:port` of `http://host:port`.
 pub(super) fn place(url: &str) -> &str {
@@ -59,8 +57,7 @@ fn refused(status: u16, message: String) -> Unanswered {
 impl Proxy {
     pub(super) fn new(credentials: &Credentials) -> Self {
         let connector = credentials.dial(Kind::Program).within(CONNECT_TIMEOUT);
-        let client = Client::builder(TokioExecutor::new()).build(connector);
-        Self(client)
+        Self(Pool::new(connector))
     }
 
     /// Asks the leader at `leader` (`http://host:port`) on behalf of somebody who asked `here`

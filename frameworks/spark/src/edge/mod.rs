@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_framework_sdk::security::{Incoming, Peer, refuse_foreign_pages};
+use allotment_framework_sdk::security::{Incoming, refuse_foreign_pages};
 use allotment_framework_sdk::{Cluster, Store};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -76,9 +76,8 @@ pub async fn start(mut config: Config) -> Result<Running, StartError> {
     let service = http::Service::new(config.clone(), cluster.clone(), phases.clone());
     let router =
         http::router(Arc::new(service)).layer(axum::middleware::from_fn(refuse_foreign_pages));
-    let router = router.into_make_service_with_connect_info::<Peer>();
-    let served = axum::serve(Incoming::new(listener, config.credentials.clone()), router);
-    let served = served.with_graceful_shutdown(leadership::told(stopped.clone()));
+    let incoming = Incoming::new(listener, config.credentials.clone());
+    let served = incoming.serve(router, Box::pin(leadership::told(stopped.clone())));
     let server = tokio::spawn(async move {
         if let Err(error) = served.await {
             error!(%error, "HTTP is no longer served");

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use allotment_framework_sdk::security::{ASKED_BY, Credentials, Dial, Door, Kind};
+use allotment_framework_sdk::security::{ASKED_BY, Credentials, Door, Kind, Pool};
 use axum::body::Body;
 use http::{Request, Response, header};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 
 use crate::core::Answer;
 
@@ -16,11 +14,11 @@ const PASSED_ON: &str = "allot-passed-on";
 const TIMEOUT: Duration = Duration::from_secs(9);
 
 #[derive(Debug)]
-pub(super) struct Proxy(Client<Dial, Body>);
+pub(super) struct Proxy(Pool);
 
 impl Proxy {
     pub(super) fn new(credentials: &Credentials) -> Self {
-        Self(Client::builder(TokioExecutor::new()).build(credentials.dial(Kind::Program)))
+        Self(Pool::new(credentials.dial(Kind::Program)))
     }
 
     pub(super) async fn forward(

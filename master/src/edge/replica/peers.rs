@@ -110,7 +110,7 @@ pub(in super::super) async fn connect(
         && line.certificates.are_there()
         && line.speaks_clear.load(Ordering::Relaxed)
     {
-        connected = endpoint.connect().await;
+        connected = allotment_security::dial::connect_clear(&endpoint).await;
     }
     let channel = connected.map_err(|error| {
         let cause = allotment_client::channel::innermost(&error);

@@ -1,0 +1,129 @@
+//! HTTP over any connection: a server, a client that keeps connections, and one question alone.
+//!
+//! Hyper is generic over stream, body and service, and is compiled anew for each combination in each
+//! crate that awaits it. Here each of them has one type, and futures leave in boxes.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::http::{Request, Response, Uri};
+use axum::{BoxError, Router};
+use futures_util::future::BoxFuture;
+use hyper::body::Incoming as Answer;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::client::legacy::{Builder, Client, ResponseFuture};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tonic::codegen::Service;
+
+use crate::dial::Dial;
+use crate::incoming::{Incoming, Peer};
+
+pub use axum::body::Body;
+
+/// What HTTP can be spoken over.
+pub trait Duplex: AsyncRead + AsyncWrite + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Send> Duplex for T {}
+
+type AnyStream = Pin<Box<dyn Duplex>>;
+
+impl Connection for AnyStream {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+impl Incoming {
+    /// Answers with `router` until `stop`, and then the requests that have begun. Beside each request
+    /// stands its [`Peer`] as axum's `ConnectInfo`.
+    pub fn serve(
+        self,
+        router: Router,
+        stop: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, io::Result<()>> {
+        let router = router.into_make_service_with_connect_info::<Peer>();
+        let server = axum::serve(self, router).with_graceful_shutdown(stop);
+        Box::pin(server.into_future())
+    }
+
+    /// As [`Self::serve`], until the future is dropped.
+    pub fn serve_until_dropped(self, router: Router) -> BoxFuture<'static, io::Result<()>> {
+        let router = router.into_make_service_with_connect_info::<Peer>();
+        Box::pin(axum::serve(self, router).into_future())
+    }
+}
+
+/// Sends one request in HTTP/1.1. The connection ends with the answer's body, unless it is upgraded.
+pub fn ask(
+    stream: AnyStream,
+    request: Request<Body>,
+) -> BoxFuture<'static, hyper::Result<Response<Answer>>> {
+    Box::pin(async move {
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection.with_upgrades());
+        sender.send_request(request).await
+    })
+}
+
+/// A client that keeps its connections.
+#[derive(Debug, Clone)]
+pub struct Pool(Client<Connector, Body>);
+
+impl Pool {
+    /// To members of the cluster, in HTTP/1.1.
+    pub fn new(dial: Dial) -> Self {
+        Self::with(&Client::builder(TokioExecutor::new()), dial)
+    }
+
+    /// To members of the cluster, as `settings` say.
+    pub fn with(settings: &Builder, dial: Dial) -> Self {
+        Self(settings.build(Connector(Arc::new(move |uri| {
+            let connecting = dial.clone().call(uri);
+            Box::pin(async { Ok(erased(connecting.await?.into_inner())) })
+        }))))
+    }
+
+    /// To `http` and `https` addresses outside of the cluster, in HTTP/1.1.
+    pub fn of_web(tls: rustls::ClientConfig) -> Self {
+        let web = hyper_rustls::HttpsConnectorBuilder::new().with_tls_config(tls);
+        let web = web.https_or_http().enable_http1().build();
+        let connector = Connector(Arc::new(move |uri| {
+            let connecting = web.clone().call(uri);
+            Box::pin(async { Ok(erased(TokioIo::new(connecting.await?))) })
+        }));
+        Self(Client::builder(TokioExecutor::new()).build(connector))
+    }
+
+    /// Sends a request to its whole address, and follows nothing.
+    pub fn request(&self, request: Request<Body>) -> ResponseFuture {
+        self.0.request(request)
+    }
+}
+
+fn erased(stream: impl Duplex + 'static) -> TokioIo<AnyStream> {
+    TokioIo::new(Box::pin(stream))
+}
+
+type Connecting = BoxFuture<'static, Result<TokioIo<AnyStream>, BoxError>>;
+
+#[derive(Clone)]
+struct Connector(Arc<dyn Fn(Uri) -> Connecting + Send + Sync>);
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<AnyStream>;
+    type Error = BoxError;
+    type Future = Connecting;
+
+    /// Both connectors behind it are always ready.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Connecting {
+        (self.0)(uri)
+    }
+}
