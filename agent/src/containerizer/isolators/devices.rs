@@ -131,6 +131,8 @@ fn make() -> Result<(), (&'static str, Errno)> {
             let place = File::open(path).map_err(io("opening a folder"))?;
             sys::attach(tree.as_fd(), place.as_fd()).map_err(at("keeping a mount of /dev"))?;
         }
+        // A bare machine has none, and a container with an image mounts its own there.
+        fs::create_dir_all(dev.join("shm")).map_err(io("making a folder"))?;
         // One file system for all containers: nobody writes there.
         sys::restrict_path(c"/dev", Refuses::Writes).map_err(at("making /dev read-only"))
     })();

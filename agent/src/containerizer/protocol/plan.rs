@@ -158,7 +158,9 @@ pub(in super::super) fn failure_message(program: &Program, stage: i32, errno: i3
         Some(Stage::Directory) => format!("cannot enter the sandbox: {why}"),
         Some(Stage::Cgroup) => format!("cannot put {program:?} into its cgroups: {why}"),
         Some(Stage::Credentials) => format!("cannot become the task's user: {why}"),
-        Some(Stage::Mount) => format!("cannot mount the container's own /proc: {why}"),
+        Some(Stage::Mount) => {
+            format!("cannot mount the container's own /proc, /dev/shm or /tmp: {why}")
+        }
         Some(Stage::Journal) => format!(
             "cannot write down that the container exists: {why}; free space on the agent's disk"
         ),
