@@ -154,6 +154,8 @@ fn no_path_and_no_body_takes_a_role_down() {
         ] {
             let mut curl = Command::new("curl");
             curl.args(["-s", "-o", "/dev/null", "-w", "%{http_code}"]);
+            // A refusal that comes while curl still sends would be lost.
+            curl.args(["-H", "expect: 100-continue", "--expect100-timeout", "30"]);
             curl.args(["-H", "content-type: application/json", "--data-binary"]);
             let asked = finish(curl.arg(format!("@{}", text(&body))).arg(&url));
             assert!(asked.stdout.starts_with('4'), "{url}: {asked:?}");
