@@ -78,9 +78,10 @@ poweroff -f
 END
 chmod +x "$root/init"
 (cd "$root" && find . | cpio --quiet -o -H newc | gzip -1) > "$work/disk"
-timeout 500 "qemu-system-$machine" -machine "$board,accel=tcg" -cpu "$cpu" -smp 2 -m 4096 -nic none \
+# One core: busybox reads a pipe byte by byte, and waking a second emulated core each time takes minutes.
+timeout 500 "qemu-system-$machine" -machine "$board,accel=tcg" -cpu "$cpu" -smp 1 -m 4096 -nic none \
     -nographic -no-reboot -kernel "$debian"/boot/vmlinuz-* -initrd "$work/disk" \
-    -append "console=$console quiet panic=-1" < /dev/null | tee "$work/console"
+    -append "console=$console quiet mitigations=off panic=-1" < /dev/null | tee "$work/console"
 grep -q 'in a bare machine: allot ' "$work/console"
 grep -q 'refuses: .*not permitted' "$work/console"
 grep -q 'the demo holds' "$work/console"
