@@ -20,7 +20,7 @@ use super::filter::{Answer, filter};
 use super::{Host, Isolate, IsolationSpec, namespaces};
 use crate::isolation::Isolator;
 
-/// The crate `libc` lacks it for musl on this machine.
+/// The crate `libc` lacks it for musl on aarch64.
 #[cfg(target_arch = "aarch64")]
 const SYS_KEXEC_FILE_LOAD: i64 = 294;
 #[cfg(not(target_arch = "aarch64"))]
