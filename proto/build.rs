@@ -9,6 +9,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "allot/v1/demand.proto",
         "allot/v1/subscription.proto",
         "allot/v1/task.proto",
+        "allot/v1/usage.proto",
         "allot/v1/scheduler.proto",
         "allot/v1/agent.proto",
         "allot/v1/executor.proto",
@@ -55,6 +56,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "ScalarView",
         "TaskView",
         "TokenView",
+        "UsageRow",
+        "UsageView",
         "WhyJobResponse",
         "WhyResponse",
     ];
@@ -63,6 +66,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         // Maps in a fixed order, as everything whose order a decision could see.
         .btree_map(".")
+        .message_attribute("allot.v1.UsageAccount", "#[derive(PartialOrd, Ord)]")
         // Rare, and large: masters hold and move tasks and resources by the hundred thousand.
         .boxed(".allot.v1.Launch.group_executor")
         .boxed(".mesos.v1.Resource.disk")

@@ -4,6 +4,7 @@
 //! - [`allot`]: the gRPC services between Allotment's processes.
 //! - [`json`]: Mesos messages as JSON, the way Mesos writes and reads it; [`recordio`]: streams.
 //! - [`session`]: the metadata of an agent's session.
+//! - [`usage`]: limits and arithmetic of usage reports.
 //! - [`convert`]: checked conversions between wire resources and [`allotment_types`].
 //!
 //! What the messages mean is written in the `.proto` files beside this crate.
@@ -42,6 +43,7 @@ pub mod convert;
 pub mod json;
 pub mod recordio;
 pub mod session;
+pub mod usage;
 
 pub use generated::allot::v1 as allot;
 pub use generated::mesos::v1 as mesos;

@@ -101,6 +101,7 @@ fn message(message: &allot::AgentMessage) -> String {
             update.latest_state().as_str_name()
         ),
         Some(agent_message::Message::Pong(_)) => "pong".to_owned(),
+        Some(agent_message::Message::Usage(_)) => "usage".to_owned(),
         Some(agent_message::Message::Unregister(_)) => "unregister".to_owned(),
         Some(agent_message::Message::ExecutorEnded(ended)) => {
             format!("executor {} ended", ended.executor_id.value)
@@ -133,6 +134,7 @@ fn order(message: &allot::MasterMessage) -> String {
         }
         Some(master_message::Message::ApplyResources(_)) => "apply resources".to_owned(),
         Some(master_message::Message::Ping(_)) => "ping".to_owned(),
+        Some(master_message::Message::UsageRecorded(_)) => "usage recorded".to_owned(),
         Some(master_message::Message::ExecutorMessage(message)) => {
             format!("message to executor {}", message.executor_id.value)
         }

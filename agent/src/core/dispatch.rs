@@ -46,6 +46,7 @@ impl Core {
                 which,
                 probed,
             } => self.on_probed(now, &container, which, &probed, &mut step),
+            Input::UsageSampled { readings } => self.on_usage_sampled(now, readings, &mut step),
             Input::SandboxFound {
                 sandbox,
                 agent,
@@ -53,7 +54,7 @@ impl Core {
             } => self.on_sandbox_found(sandbox, agent, modified),
             Input::DiskUsage { used_permille } => self.on_disk_usage(used_permille),
             Input::Stop => self.on_stop(now, &mut step),
-            Input::Leave => self.on_leave(&mut step),
+            Input::Leave => self.on_leave(now, &mut step),
         }
         self.act_on_time(now, &mut step);
         step
@@ -87,6 +88,7 @@ impl Core {
             Some(Message::ShutdownExecutor(shutdown)) => {
                 self.on_shutdown_executor(now, &shutdown, step);
             }
+            Some(Message::UsageRecorded(recorded)) => self.metering.on_recorded(recorded),
             // A newer master; what it cannot do without, it negotiates at registration.
             None => {}
         }

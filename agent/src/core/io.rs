@@ -147,6 +147,11 @@ pub enum Input {
         /// What came of it.
         probed: Probed,
     },
+    /// The edge sampled the containers of [`super::Core::metered_containers`].
+    UsageSampled {
+        /// One for each container that still has processes.
+        readings: Vec<(ContainerId, super::Reading)>,
+    },
     /// A sandbox of an earlier run lies in the work folder.
     SandboxFound {
         /// Whose.

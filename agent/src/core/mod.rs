@@ -13,6 +13,7 @@
 //! - [`sandbox`]: names of containers, and where their files lie.
 //! - [`launch`]: from a task as the wire describes it to a container, or to a refusal.
 //! - [`logs`]: how large its output may grow.
+//! - `metering`: usage accounting.
 //! - [`checkpoint`]: what an earlier run wrote down; [`recover`]: going on from there.
 //! - [`volumes`]: reservations and volumes, made at run time.
 //! - [`random`]: the seeded generator behind ids and jitter.
@@ -38,6 +39,7 @@ pub mod io;
 pub mod launch;
 pub mod logs;
 pub mod master_session;
+mod metering;
 pub mod nested;
 pub mod network;
 pub mod random;
@@ -67,6 +69,8 @@ pub use io::{
 pub use launch::Launch;
 pub use logs::{LogBound, LogBounds};
 use master_session::Session;
+use metering::Metering;
+pub use metering::{Point, Reading};
 pub use nested::{
     Done, Harshness, NestedEnd, NestedId, NestedOrder, NestedState, NestedView, Nesting,
 };
@@ -101,6 +105,7 @@ pub struct Core {
     executor_streams: BTreeMap<u64, ExecutorKey>,
     executor_deadlines: BTreeSet<(Timestamp, ExecutorKey)>,
     nested: nested::Books,
+    metering: Metering,
     free: Resources,
     /// Sandboxes of ended tasks by the time of their deletion.
     collect_at: BTreeMap<(Timestamp, SandboxId), AgentId>,
@@ -160,6 +165,7 @@ impl Core {
             executor_streams: BTreeMap::new(),
             executor_deadlines: BTreeSet::new(),
             nested: nested::Books::default(),
+            metering: Metering::new(process),
             collect_at: BTreeMap::new(),
             collect_early: Duration::ZERO,
             stopping: Stopping::No,
@@ -266,6 +272,7 @@ impl Core {
             && (until <= now || online.is_none() || !self.tasks.values().any(Task::has_unsent))
         {
             self.stopping = Stopping::Done;
+            self.flush_usage(now, step);
             if let Some(session) = online {
                 send(
                     step,

@@ -117,6 +117,7 @@ impl Core {
             core.lose_all(now, &mut step);
         }
         core.take_up_executors(now, &mut step);
+        core.meter_recovered(now);
         core.settle_all(now, &mut step);
         Ok((core, step))
     }
@@ -331,9 +332,10 @@ impl Core {
             || self.executor_containers.contains_key(&sandbox.container)
     }
 
-    pub(super) fn on_leave(&mut self, step: &mut Step) {
+    pub(super) fn on_leave(&mut self, now: Timestamp, step: &mut Step) {
         if self.stopping != Stopping::Done {
             self.stopping = Stopping::Done;
+            self.flush_usage(now, step);
             step.then.push(Effect::Stopped);
         }
     }

@@ -134,6 +134,7 @@ impl Core {
         step.persist.push(Record::Task(task.checkpoint()));
         self.tasks.insert(key.clone(), task);
         self.use_framework(&key.0);
+        self.meter_launched(now, &key);
         self.settle(now, &key, step);
     }
 
@@ -254,6 +255,7 @@ impl Core {
         (outcome, left): (Outcome, allot::SandboxSummary),
         step: &mut Step,
     ) {
+        self.meter_exit(&container, &outcome);
         if self.on_nested_ended(&container, &outcome, step) {
             return;
         }
@@ -363,6 +365,9 @@ impl Core {
         }
         let defaults = (self.settings.kill_grace, tells_killing);
         task.act_on_time(now, online, &mut self.random, defaults, &mut step.then);
+        if task.is_ended() {
+            self.metering.close_task(now, key);
+        }
         let changed = task.take_changed() && !task.is_untouched();
         if task.is_over() {
             step.persist.push(Record::Over(allot::TaskOver {

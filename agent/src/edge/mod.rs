@@ -5,7 +5,7 @@
 //! - `master`: the connection to the master.
 //! - `exec`: programs beside tasks; `attach`: tasks' own terminals; `nested`: containers in
 //!   containers; `probe`: checks of tasks.
-//! - `images`: what an agent has of them.
+//! - `images`: what an agent has of them. `sampler`: CPU and memory samples for accounting.
 //! - `executors`: connections of custom executors; `executor_grpc`: how they come over gRPC.
 //! - `guard`: who may use the port. `http`: the port, with `files`, `follow`, `usage` and `mesos`, the APIs that Mesos' clients know.
 //! - `store`: the work folder. `checkpoint`: what is written down there. `detect`: the machine.
@@ -28,6 +28,7 @@ mod mesos;
 mod nested;
 mod probe;
 mod query;
+mod sampler;
 mod store;
 mod usage;
 
@@ -212,6 +213,7 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
     ));
     let executors =
         executors::ExecutorService::new(inputs.clone(), config.authenticate_http_executors);
+    tokio::spawn(sampler::run(queries.clone(), inputs.clone()));
     let files = files::Files {
         work_dir: work_dir.clone(),
         queries,

@@ -6,7 +6,8 @@ use tokio::sync::oneshot;
 
 use super::driver::Driver;
 use crate::core::{
-    Attachable, Command, Launch, NestedId, NestedState, NestedView, NoEntry, Overview,
+    Attachable, Command, ContainerId, Launch, NestedId, NestedState, NestedView, NoEntry, Overview,
+    Point,
 };
 
 /// A question to the loop.
@@ -19,6 +20,10 @@ pub(super) enum Query {
     Init(FrameworkId, TaskId, oneshot::Sender<Option<i32>>),
     /// Answers at once what it takes to run a program beside the task.
     Enter(Beside, Command, oneshot::Sender<Result<Launch, NoEntry>>),
+    /// Answers at once with the containers to sample for accounting.
+    Metered(oneshot::Sender<Vec<(ContainerId, i32)>>),
+    /// Answers at once with the samples of a task.
+    UsageHistory(FrameworkId, TaskId, oneshot::Sender<Vec<Point>>),
     /// Answers at once whether there is a terminal to type to.
     Terminal(Beside, oneshot::Sender<Result<Attachable, NoEntry>>),
     /// Answers with the custom executor that has this task, in whose sandbox it works.
@@ -78,6 +83,12 @@ impl Driver {
                     Beside::Container(ids) => self.core.entrance_below(&ids, command),
                 };
                 let _ = reply.send(entrance);
+            }
+            Query::Metered(reply) => {
+                let _ = reply.send(self.core.metered_containers());
+            }
+            Query::UsageHistory(framework, task, reply) => {
+                let _ = reply.send(self.core.usage_history(&framework, &task).to_vec());
             }
             Query::Terminal(beside, reply) => {
                 let terminal = match beside {

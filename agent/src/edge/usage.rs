@@ -1,7 +1,9 @@
 //! `GET /usage/FRAMEWORK/TASK`: what a task uses at this moment.
+//! `GET /usage/FRAMEWORK/TASK/history`: its samples over time.
 
 use allotment_client::guard::Door;
 use allotment_security::Right;
+use allotment_types::{FrameworkId, TaskId};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::get;
@@ -15,7 +17,9 @@ use crate::clock;
 use crate::containerizer::usage_below;
 
 pub(super) fn router(queries: mpsc::Sender<Query>) -> Router {
-    let routes = Router::new().route("/usage/{framework}/{task}", get(usage));
+    let routes = Router::new()
+        .route("/usage/{framework}/{task}", get(usage))
+        .route("/usage/{framework}/{task}/history", get(history));
     routes.with_state(queries)
 }
 
@@ -24,10 +28,7 @@ async fn usage(
     Extension(door): Extension<Door>,
     Path((framework, task)): Path<(String, String)>,
 ) -> Result<Json<Value>, (StatusCode, String)> {
-    let as_http = |code| move |status: tonic::Status| (code, status.message().to_owned());
-    let (framework, task) = ids(&framework, &task).map_err(as_http(StatusCode::BAD_REQUEST))?;
-    let may = door.may(Right::View, framework.as_str(), task.as_str());
-    may.await.map_err(as_http(StatusCode::FORBIDDEN))?;
+    let (framework, task) = authorize(&door, &framework, &task).await?;
     let (reply, answer) = oneshot::channel();
     let _ = queries
         .send(Query::Init(framework, task.clone(), reply))
@@ -44,4 +45,37 @@ async fn usage(
         "memory_bytes": usage.memory_kib * 1024,
         "processes": usage.processes,
     })))
+}
+
+async fn history(
+    State(queries): State<mpsc::Sender<Query>>,
+    Extension(door): Extension<Door>,
+    Path((framework, task)): Path<(String, String)>,
+) -> Result<Json<Value>, (StatusCode, String)> {
+    let (framework, task) = authorize(&door, &framework, &task).await?;
+    let (reply, answer) = oneshot::channel();
+    let _ = queries
+        .send(Query::UsageHistory(framework, task, reply))
+        .await;
+    let points = answer.await.unwrap_or_default().into_iter();
+    let samples = points.map(|(time, reading)| {
+        json!({
+            "time": time.as_secs_f64(),
+            "cpu_seconds": reading.cpu_seconds,
+            "memory_bytes": reading.memory_bytes,
+        })
+    });
+    Ok(Json(json!({ "samples": samples.collect::<Value>() })))
+}
+
+async fn authorize(
+    door: &Door,
+    framework: &str,
+    task: &str,
+) -> Result<(FrameworkId, TaskId), (StatusCode, String)> {
+    let as_http = |code| move |status: tonic::Status| (code, status.message().to_owned());
+    let (framework, task) = ids(framework, task).map_err(as_http(StatusCode::BAD_REQUEST))?;
+    let may = door.may(Right::View, framework.as_str(), task.as_str());
+    may.await.map_err(as_http(StatusCode::FORBIDDEN))?;
+    Ok((framework, task))
 }

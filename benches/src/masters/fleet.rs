@@ -201,7 +201,8 @@ impl Agent {
                     | Heard::Rejected(_)
                     | Heard::ApplyResources(_)
                     | Heard::ExecutorMessage(_)
-                    | Heard::ShutdownExecutor(_),
+                    | Heard::ShutdownExecutor(_)
+                    | Heard::UsageRecorded(_),
                 )
                 | None => {}
             }

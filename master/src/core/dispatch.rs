@@ -42,6 +42,8 @@ impl Core {
         match said {
             // tasks/updates.rs
             Said::Update(update) => self.on_status_update(conn, agent, update),
+            // accounting/
+            Said::Usage(report) => self.on_usage_report(conn, agent, report),
             // That it was heard is noted by now.
             Said::Pong(_) => {}
             // agents/executors.rs
@@ -135,6 +137,10 @@ impl Core {
             Request::Why(request) => self.why(&request).map(Reply::Why),
             Request::Metrics => Ok(Reply::Metrics(Box::new(self.metrics()))),
             Request::Survey(survey) => self.survey(&survey).map(Reply::Surveyed),
+            // accounting/
+            Request::GetUsage(request) => {
+                self.select_usage(request).map(Box::new).map(Reply::Usage)
+            }
             // out.rs
             Request::Events(request) => Ok(Reply::Events(if request.replay {
                 self.out.recent_events()
@@ -197,6 +203,8 @@ impl Core {
             Timer::AgentForgotten(id) => self.on_agent_forgotten(&id),
             // agents/answers.rs
             Timer::Answer(conn, at) => self.on_answer_due(conn, at),
+            // accounting/
+            Timer::UsageCommit => self.commit_usage(),
             // offers/events.rs
             Timer::OfferNews(id) => self.on_offer_news_due(&id),
             // operator/

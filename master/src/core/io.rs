@@ -122,6 +122,8 @@ pub enum Request {
     ListTasks(allot::ListTasksRequest),
     /// Every role.
     ListRoles,
+    /// Usage over a period.
+    GetUsage(allot::GetUsageRequest),
     /// Kill a task.
     KillTask(allot::KillTaskRequest),
     /// Remove a framework for good.
@@ -170,6 +172,8 @@ pub enum Reply {
     Tasks(Vec<allot::TaskView>),
     /// To [`Request::ListRoles`].
     Roles(Vec<allot::RoleView>),
+    /// To [`Request::GetUsage`].
+    Usage(Box<super::accounting::Selection>),
     /// To requests that only act.
     Done,
     /// To requests that change a role.

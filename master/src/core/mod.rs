@@ -4,11 +4,13 @@
 //! - `agents`, `frameworks`, `offers`, `tasks`: each from its beginning to its end.
 //! - `operator`: what operators order. `views`: what they see, and why it is so.
 //! - [`registry`]: what is durable. `store`: the key-value store in it.
+//! - [`accounting`]: allocated and used resource hours.
 //! - `attempts`: which of several subscriptions or registrations is the newest.
 //! - `check`: the invariants.
 //!
 //! Who is offered what is left to the allocation module; see [`allotment_allocator`].
 
+pub mod accounting;
 mod agents;
 mod attempts;
 mod check;
@@ -115,6 +117,7 @@ pub struct Core {
     /// Set while nothing is offered after a restart.
     recovery: Option<Recovery>,
     store: Store,
+    accounting: accounting::Accounting,
     completed: VecDeque<Completed>,
     /// What the tasks that ended last took, oldest first.
     runs: VecDeque<rows::Run>,
@@ -150,6 +153,7 @@ impl Core {
             shares: Shares::from_registry(&registry),
             recovery: None,
             store: Store::new(registry.store, registry.store_version, now),
+            accounting: accounting::Accounting::default(),
             completed: VecDeque::new(),
             runs: VecDeque::new(),
             tombstones: VecDeque::new(),

@@ -23,6 +23,8 @@ pub(super) enum Timer {
     Failover(FrameworkId),
     /// People hear what became of a framework's offers.
     OfferNews(FrameworkId),
+    /// Usage reports are waiting to be committed.
+    UsageCommit,
     /// A silent agent had its time.
     AgentSilent(AgentId),
     /// An unreachable agent is given up.

@@ -160,6 +160,24 @@ impl Operator for CoreService {
         Ok(Response::new(allot::ListTasksResponse { tasks }))
     }
 
+    async fn get_usage(
+        &self,
+        request: Wire<allot::GetUsageRequest>,
+    ) -> Result<Response<allot::UsageView>, Status> {
+        let call = Call::of(&request);
+        let request = request.into_inner();
+        if let Some(role) = &request.role {
+            call.may(Right::View, Object::Role(role))?;
+        }
+        let Reply::Usage(selection) = self.ask(Request::GetUsage(request)).await? else {
+            return Err(mismatch());
+        };
+        let is_visible = move |role: &str| call.caller.can(Right::View, Object::Role(role));
+        let view = tokio::task::spawn_blocking(|| selection.summarize(is_visible)).await;
+        view.map(Response::new)
+            .map_err(|error| Status::internal(error.to_string()))
+    }
+
     async fn list_roles(
         &self,
         request: Wire<allot::ListRolesRequest>,

@@ -163,7 +163,7 @@ impl CoreService {
     /// Whether a namespace is the caller's. One that nobody has written to yet is his who does so
     /// first, and shows nothing to whoever reads it.
     async fn owns(&self, call: &Call, namespace: &str, writes: bool) -> Result<(), Status> {
-        if namespace == NAMESPACE {
+        if namespace == NAMESPACE || namespace == crate::core::accounting::NAMESPACE {
             return Err(Status::permission_denied(format!(
                 "{namespace} is the masters' own; choose another namespace"
             )));

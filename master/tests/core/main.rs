@@ -5,6 +5,7 @@
     reason = "a test may stop at what it did not expect"
 )]
 
+mod accounting;
 mod agents;
 mod cluster;
 mod executors;

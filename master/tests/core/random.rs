@@ -534,7 +534,9 @@ impl ModelAgent {
                     assert!(self.tasks.insert(key, real).is_none(), "launched twice");
                 }
             }
-            Message::ExecutorMessage(_) | Message::ShutdownExecutor(_) => {
+            Message::ExecutorMessage(_)
+            | Message::ShutdownExecutor(_)
+            | Message::UsageRecorded(_) => {
                 panic!("no framework of these histories has executors of its own")
             }
             Message::Kill(kill) => {

@@ -237,7 +237,7 @@ impl Machine {
                 };
                 acts.push(send(agent_message::Message::Pong(pong)));
             }
-            Some(M::ExecutorMessage(_) | M::ShutdownExecutor(_)) | None => {}
+            Some(M::ExecutorMessage(_) | M::ShutdownExecutor(_) | M::UsageRecorded(_)) | None => {}
         }
         acts
     }

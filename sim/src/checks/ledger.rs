@@ -103,6 +103,7 @@ impl Heard {
                 }),
             agent_message::Message::Unregister(_) => Some(Self::Unregister { stream }),
             agent_message::Message::Pong(_)
+            | agent_message::Message::Usage(_)
             | agent_message::Message::ExecutorEnded(_)
             | agent_message::Message::ExecutorMessage(_) => None,
         }

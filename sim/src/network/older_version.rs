@@ -67,7 +67,7 @@ fn older_event(event: &mut Event) -> bool {
 fn older_report(message: &mut AgentMessage) -> bool {
     use agent_message::Message as M;
     match &mut message.message {
-        Some(M::ExecutorEnded(_) | M::ExecutorMessage(_)) => false,
+        Some(M::ExecutorEnded(_) | M::ExecutorMessage(_) | M::Usage(_)) => false,
         Some(M::Register(register)) => {
             register.executors.clear();
             register.attempt = None;
@@ -80,7 +80,12 @@ fn older_report(message: &mut AgentMessage) -> bool {
 fn older_order(message: &mut MasterMessage) -> bool {
     use master_message::Message as M;
     match &mut message.message {
-        Some(M::ApplyResources(_) | M::ExecutorMessage(_) | M::ShutdownExecutor(_)) => false,
+        Some(
+            M::ApplyResources(_)
+            | M::ExecutorMessage(_)
+            | M::ShutdownExecutor(_)
+            | M::UsageRecorded(_),
+        ) => false,
         Some(M::Launch(launch)) => {
             launch.group_executor = None;
             launch.running_executors.clear();

@@ -216,6 +216,7 @@ impl Core {
             return;
         };
         self.executor_containers.remove(&executor.container);
+        self.metering.close_executor(now, key);
         if let Some(at) = executor.custom().and_then(|c| c.noted_deadline.take()) {
             self.executor_deadlines.remove(&(at, key.clone()));
         }

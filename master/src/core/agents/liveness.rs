@@ -199,6 +199,8 @@ impl Core {
         self.agent_conns.remove(&conn);
         self.out
             .close_agent(conn, "the agent unregistered".to_owned());
+        // The agent cannot resend its last report.
+        self.commit_usage();
         let end = (TaskState::TaskGone, Reason::AgentRemoved);
         self.remove_agent(id, end, "the agent left the cluster");
         if let Some(agent) = self.agents.remove(id) {

@@ -227,6 +227,14 @@ impl Store {
         Ok((entries, self.version))
     }
 
+    /// All entries of a namespace.
+    pub(super) fn entries(&self, namespace: &str) -> &Namespace {
+        static EMPTY: Namespace = Namespace::new();
+        self.spaces
+            .get(namespace)
+            .map_or(&EMPTY, |space| &space.entries)
+    }
+
     pub(super) fn list(&self, request: &allot::StoreListRequest) -> Present {
         let Some(space) = self.spaces.get(request.namespace.as_str()) else {
             return Vec::new();

@@ -1,0 +1,48 @@
+//! Samples the CPU time and memory of all containers for usage accounting.
+
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::query::Query;
+use crate::clock;
+use crate::containerizer::usage_below;
+use crate::core::{ContainerId, Input, Reading};
+
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Reading memory walks page tables, which is slow for large processes. Pausing 50 times as long as
+/// a round took keeps sampling near 2 % of a core.
+const PAUSE_FACTOR: u32 = 50;
+
+/// Runs until the agent's loop exits.
+pub(super) async fn run(queries: mpsc::Sender<Query>, inputs: mpsc::Sender<Input>) {
+    loop {
+        let (reply, answer) = oneshot::channel();
+        let _ = queries.send(Query::Metered(reply)).await;
+        let Ok(containers) = answer.await else {
+            return;
+        };
+        let started = clock::now();
+        let readings = if containers.is_empty() {
+            Vec::new()
+        } else {
+            let read_all = || containers.into_iter().filter_map(read).collect();
+            tokio::task::spawn_blocking(read_all)
+                .await
+                .unwrap_or_default()
+        };
+        let pause = clock::now().since(started) * PAUSE_FACTOR;
+        let _ = inputs.send(Input::UsageSampled { readings }).await;
+        let _ = tokio::time::timeout(pause.clamp(PAUSE_MIN, PAUSE_MAX), inputs.closed()).await;
+    }
+}
+
+fn read((container, init): (ContainerId, i32)) -> Option<(ContainerId, Reading)> {
+    let usage = usage_below(init);
+    let reading = Reading {
+        cpu_seconds: usage.cpu_seconds,
+        memory_bytes: usage.memory_kib * 1024,
+    };
+    (usage.processes > 0).then_some((container, reading))
+}
