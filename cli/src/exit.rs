@@ -8,8 +8,9 @@
 //! | 3 | no such thing |
 //! | 4 | master, agent or framework cannot be reached |
 //!
-//! `allot run`, `allot task exec` and `allot task attach` end with the exit code of what ran
-//! instead (128 + N after signal N), and with 200 plus the code above when they fail themselves.
+//! `allot run`, `allot task exec`, `allot task attach` and `allot spark wait` end with the exit code
+//! of what ran instead (128 + N after signal N), and with 200 plus the code above when they
+//! fail themselves.
 
 use std::process::ExitCode;
 

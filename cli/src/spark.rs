@@ -1,6 +1,7 @@
-//! `allot spark conf|list|show|logs|rm`: the applications of Apache Spark.
+//! `allot spark conf|list|show|logs|wait|rm`: the applications of Apache Spark.
 
 mod conf;
+mod wait;
 
 use std::process::ExitCode;
 
@@ -13,7 +14,7 @@ use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Cell, Format, Row, Tone, Watch};
 use crate::rpc::Peer;
-use crate::{discover, http, task};
+use crate::{discover, exit, http, task};
 
 /// What follows `allot spark`.
 #[derive(Debug, clap::Subcommand)]
@@ -49,6 +50,8 @@ pub(crate) enum Command {
         #[arg(long)]
         stdout: bool,
     },
+    /// Wait until an application ends, and exit with its exit status
+    Wait(wait::Args),
     /// End an application: its executors, and its driver if that runs in the cluster
     Rm(Named),
 }
@@ -88,6 +91,7 @@ pub(crate) async fn run(ctx: &Context, command: Command) -> anyhow::Result<ExitC
             };
             task::logs(&task::find(ctx, id).await?, file, follow).await?;
         }
+        Command::Wait(args) => return Ok(exit::of_command(wait::run(ctx, &args).await)),
         Command::Rm(named) => {
             let app = about(ctx, Method::DELETE, &named.application).await?;
             output::line(&match (app.state.as_str(), app.mode.as_str()) {
@@ -194,6 +198,11 @@ fn show(format: Format, app: &AppView) -> anyhow::Result<()> {
         ("state", state(&app.state)),
         ("began", output::clock(app.created).into()),
     ];
+    fields.extend(app.ended.map(|at| ("ended", output::clock(at).into())));
+    fields.extend(
+        app.exit_code
+            .map(|code| ("exit code", code.to_string().into())),
+    );
     let optional = [
         ("owner", app.owner.as_ref()),
         ("web page", app.ui.as_ref()),

@@ -23,7 +23,7 @@ impl Core {
                 self.end_app(
                     &app,
                     Outcome::Removed,
-                    "it was removed with `allot spark rm`",
+                    "it was removed with `allot spark rm` or in the web UI",
                 );
                 app
             }

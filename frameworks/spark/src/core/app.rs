@@ -36,6 +36,8 @@ pub(super) struct End {
     pub(super) at: Timestamp,
     pub(super) outcome: Outcome,
     pub(super) why: String,
+    /// The driver's exit code, once its pod is deleted.
+    pub(super) exit_code: Option<i32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

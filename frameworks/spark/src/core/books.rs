@@ -35,6 +35,11 @@ impl Core {
         if pod.run().is_some()
             && let Some(app) = self.apps.get_mut(&pod.app)
         {
+            if pod.is_driver
+                && let (State::Ended(_, exit), Some(end)) = (&pod.state, &mut app.end)
+            {
+                end.exit_code = Some(exit.code);
+            }
             if app.gone.len() >= GONE_MAX {
                 app.gone.pop_front();
             }

@@ -255,6 +255,7 @@ impl Core {
             at: self.now,
             outcome,
             why: why.to_owned(),
+            exit_code: None,
         });
         if outcome != Outcome::Lost {
             for map in app.live.maps.clone() {

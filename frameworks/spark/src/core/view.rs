@@ -29,6 +29,8 @@ pub struct AppView {
     pub cpus: f64,
     pub created: f64,
     pub ended: Option<f64>,
+    /// The driver's exit code, if it ran in the cluster and has exited.
+    pub exit_code: Option<i32>,
     /// Spark's web page, while its driver runs in the cluster.
     pub ui: Option<String>,
     /// Why it waits or failed; else empty.
@@ -162,6 +164,10 @@ impl Core {
             cpus: Fixed::from_thousandths(app.live.milli_cpus).as_f64(),
             created: app.created.as_secs_f64(),
             ended: app.end.as_ref().map(|end| end.at.as_secs_f64()),
+            exit_code: match driver {
+                Some(State::Ended(_, exit)) => Some(exit.code),
+                _ => app.end.as_ref().and_then(|end| end.exit_code),
+            },
             ui: match driver {
                 Some(State::Launched(run)) => run
                     .ports
