@@ -11,4 +11,5 @@ mod edge;
 mod model;
 
 pub use edge::{Settings, router};
+pub use model::csv::usage_csv;
 pub use model::words::escaped;

@@ -63,17 +63,18 @@ fn state(of: &Value) -> String {
 
 fn held(of: &Value) -> String {
     format!(
-        "{:>7} {:>10}",
+        "{:>9} {:>10}",
         short(number(&of["cpus"])),
         mib(number(&of["mem"]))
     )
 }
 
 fn resource(of: &Value) -> String {
-    let [total, used, offered] = ["total", "used", "offered"].map(|name| number(&of[name]));
+    // Older masters send the allocated amount only under the key `used`.
+    let [total, allocated, offered] = ["total", "used", "offered"].map(|name| number(&of[name]));
     let bar = (0..BAR).map(|at| match (f64::from(at) + 0.5) / f64::from(BAR) * total {
-        here if here < used => '█',
-        here if here < used + offered => '▒',
+        here if here < allocated => '█',
+        here if here < allocated + offered => '▒',
         _ => '·',
     });
     let say = if of["name"] == "mem" || of["name"] == "disk" {
@@ -81,9 +82,9 @@ fn resource(of: &Value) -> String {
     } else {
         short
     };
-    let [used, offered, free] = [used, offered, total - used - offered].map(say);
+    let [allocated, offered, free] = [allocated, offered, total - allocated - offered].map(say);
     let (name, bar) = (cell(&of["name"], 6), bar.collect::<String>());
-    format!("{name}{bar} {used} used, {offered} offered, {free} free")
+    format!("{name}{bar} {allocated} allocated, {offered} offered, {free} free")
 }
 
 fn concern(of: &Value) -> String {
@@ -134,7 +135,7 @@ fn task(known: &Known) -> Vec<String> {
     let asked = each(&view["resources"]["scalars"], |a| {
         format!("{} {}", text(&a["name"]), short(number(&a["value"])))
     });
-    let mut takes = format!("asked for {}", asked.join(", "));
+    let mut takes = format!("allocated {}", asked.join(", "));
     if usage.is_object() {
         let memory = mib(number(&usage["memory_bytes"]) / f64::from(1 << 20));
         takes += &format!(
@@ -155,7 +156,7 @@ pub(super) fn body(place: &Place, known: &Known) -> (String, Vec<String>) {
     let (rows, n) = (&known.list["rows"], number(&known.list["matched"]));
     match &place.screen {
         Screen::Tasks => (
-            format!("STATE          CORES     MEMORY     FOR  AGENT         TASK ({n})"),
+            format!("STATE        CPU-ALLOC  MEM-ALLOC     FOR  AGENT         TASK ({n})"),
             each(rows, |task| {
                 let (since, host) = (age(number(&task["since"])), cell(&task["host"], 13));
                 format!(
@@ -167,7 +168,7 @@ pub(super) fn body(place: &Place, known: &Known) -> (String, Vec<String>) {
             }),
         ),
         Screen::Agents => (
-            format!("STATE              CORES                MEMORY  TASKS  AGENT ({n})"),
+            format!("STATE          CPU-ALLOC             MEM-ALLOC  TASKS  AGENT ({n})"),
             each(rows, |agent| {
                 let of = |name: &str, say: fn(f64) -> String| {
                     [0, 1].map(|at| say(number(&agent[name][at]))).join("/")
@@ -182,7 +183,7 @@ pub(super) fn body(place: &Place, known: &Known) -> (String, Vec<String>) {
             }),
         ),
         Screen::Frameworks => (
-            "STATE          CORES     MEMORY    SHARE     FAIR  FRAMEWORK".to_owned(),
+            "STATE        CPU-ALLOC  MEM-ALLOC    SHARE     FAIR  FRAMEWORK".to_owned(),
             each(&known.cluster["frameworks"], |one| {
                 let [share, fair] = ["share", "fair"]
                     .map(|name| one[name].as_f64().map(percent).unwrap_or_default());

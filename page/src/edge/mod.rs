@@ -5,8 +5,10 @@
 //! - `cluster`: what is answered from them. `orders`: what changes the cluster.
 //! - `remote`: agents and frameworks, asked in the visitor's name. `sandbox`, `shell`: a task on its
 //!   agent. `apps`, `jobs`: the frameworks. `concerns`: what waits or fails in all of them.
+//! - `accounting`: usage over a period. `spark`: one Spark application.
 //! - `problem`: refusals.
 
+mod accounting;
 mod apps;
 mod assets;
 mod cached;
@@ -20,6 +22,7 @@ mod problem;
 mod remote;
 mod sandbox;
 mod shell;
+mod spark;
 
 use std::sync::Arc;
 
@@ -103,6 +106,9 @@ pub fn router(master: Mount, settings: Settings) -> Router {
         .route("/ui/api/role", post(orders::role))
         .route("/ui/api/replay", post(cluster::replay))
         .route("/ui/api/usage", get(sandbox::usage))
+        .route("/ui/api/usage-history", get(sandbox::usage_history))
+        .route("/ui/api/accounting", get(accounting::list))
+        .route("/ui/api/accounting.csv", get(accounting::csv))
         .route("/ui/api/files", get(sandbox::files))
         .route("/ui/api/tail", get(sandbox::tail))
         .route("/ui/api/download", get(sandbox::download))
@@ -114,6 +120,7 @@ pub fn router(master: Mount, settings: Settings) -> Router {
         .route("/ui/api/apps", get(apps::list))
         .route("/ui/api/v2/{*route}", any(apps::marathon))
         .route("/ui/api/spark", get(concerns::spark))
+        .route("/ui/api/spark-app", get(spark::show).delete(spark::kill))
         .route("/ui/api/clusters", get(jobs::clusters))
         .route("/ui/api/jobs", get(jobs::list).post(jobs::act))
         .route("/ui/api/job", get(jobs::job))

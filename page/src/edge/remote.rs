@@ -143,7 +143,12 @@ impl Remote {
     }
 
     pub(super) async fn get(&self, target: &str) -> Result<Value, Problem> {
-        let (status, body) = self.send(Method::GET, target, Bytes::new()).await?;
+        self.call(Method::GET, target).await
+    }
+
+    /// Sends a request without a body. An error status becomes a [`Problem`].
+    pub(super) async fn call(&self, method: Method, target: &str) -> Result<Value, Problem> {
+        let (status, body) = self.send(method, target, Bytes::new()).await?;
         let read = serde_json::from_slice::<Value>(&body);
         if status.is_success() {
             return read.map_err(|why| self.away(&why));

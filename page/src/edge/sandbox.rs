@@ -148,9 +148,17 @@ pub(super) async fn last_words(visit: &Visit, named: &TaskName) -> Option<String
 }
 
 pub(super) async fn usage(visit: Visit, Query(named): Query<TaskName>) -> Answer {
-    let task = visit.task(&named).await?;
+    get_usage(&visit, &named, "").await
+}
+
+pub(super) async fn usage_history(visit: Visit, Query(named): Query<TaskName>) -> Answer {
+    get_usage(&visit, &named, "/history").await
+}
+
+async fn get_usage(visit: &Visit, named: &TaskName, suffix: &str) -> Answer {
+    let task = visit.task(named).await?;
     let target = format!(
-        "/usage/{}/{}",
+        "/usage/{}/{}{suffix}",
         escaped(&task.view.framework_id),
         escaped(&task.view.id)
     );

@@ -1,4 +1,4 @@
-//! What was used, offered and free over the last hours, by resource and by role.
+//! What was allocated, offered and free over the last hours, by resource and by role.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(crate) struct History(VecDeque<(Timestamp, Vec<Level>)>);
 struct Level {
     resource: Name,
     total: f64,
-    used: f64,
+    allocated: f64,
     offered: f64,
     roles: Vec<(String, f64)>,
 }
@@ -57,7 +57,7 @@ impl History {
             Level {
                 resource: name.clone(),
                 total: total.as_f64(),
-                used: summary.allocated.scalar(name).as_f64(),
+                allocated: summary.allocated.scalar(name).as_f64(),
                 offered: summary.offered.scalar(name).as_f64(),
                 roles: largest(roles.collect()),
             }
@@ -99,7 +99,9 @@ impl History {
         json!({
             "times": times.collect::<Vec<_>>(),
             "total": curve(&|level| level.total),
-            "used": curve(&|level| level.used),
+            "allocated": curve(&|level| level.allocated),
+            // The released name of `allocated`.
+            "used": curve(&|level| level.allocated),
             "offered": curve(&|level| level.offered),
             "roles": roles.collect::<BTreeMap<_, _>>(),
         })

@@ -1,12 +1,13 @@
 //! What is made of the master's rows; no socket and no clock.
 //!
 //! - `listing`: search and pages. `agents`, `tasks`: their lists. `overview`: the cluster in sums.
-//! - `attention`: what waits or fails. `fair`: what each role is due. `history`: use over time.
+//! - `attention`: what waits or fails. `fair`: what each role is due. `history`: allocation over time.
 //! - `replay`: the last hours under other rules. `terminal`: a shell's screen. `words`: amounts in
-//!   sentences.
+//!   sentences. `csv`: usage for spreadsheets.
 
 pub(crate) mod agents;
 pub(crate) mod attention;
+pub(crate) mod csv;
 mod fair;
 pub(crate) mod history;
 pub(crate) mod listing;

@@ -16,6 +16,8 @@ pub(crate) fn overview(summary: &Summary, caller: &Caller) -> Value {
         json!({
             "name": name.as_str(),
             "total": summary.total.scalar(name).as_f64(),
+            "allocated": summary.allocated.scalar(name).as_f64(),
+            // The released name of `allocated`.
             "used": summary.allocated.scalar(name).as_f64(),
             "offered": summary.offered.scalar(name).as_f64(),
         })

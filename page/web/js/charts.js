@@ -20,10 +20,10 @@ export function bar(whole, parts, mark) {
 }
 
 /** @type {(resource: Resource) => Tag} */
-export function fullness({ name, total, used, offered }) {
-  const free = Math.max(0, total - used - offered);
-  const words = `${amount(name, used)} used, ${amount(name, offered)} offered, ${amount(name, free)} free`;
-  return h("div", {}, apart(named(name), quiet(words)), bar(total, { c0: used, offered }));
+export function fullness({ name, total, allocated, offered }) {
+  const free = Math.max(0, total - allocated - offered);
+  const words = `${amount(name, allocated)} allocated, ${amount(name, offered)} offered, ${amount(name, free)} free`;
+  return h("div", {}, apart(named(name), quiet(words)), bar(total, { c0: allocated, offered }));
 }
 
 /** @type {(name: string, tone: string) => Tag} */

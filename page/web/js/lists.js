@@ -45,6 +45,10 @@ const bound = (param, label) => ({
 /** @type {(hint: string) => Tag} */
 export const searchBox = (hint) => h("input", { type: "search", size: 32, placeholder: hint, ...bound("text", hint) });
 
+/** @type {(param: string, label: string) => Tag} */
+export const dateBox = (param, label) =>
+  h("label", {}, h("span", { class: "quiet" }, label), h("input", { type: "date", ...bound(param, label) }));
+
 /** @type {(param: string, plain: string, ...values: string[]) => Tag} `plain` says what no value means. */
 export const choice = (param, plain, ...values) =>
   h(

@@ -24,6 +24,7 @@ const SCREENS = {
   sharing: ["Sharing", async () => (await import("./screens/sharing.js")).sharing],
   framework: ["Sharing", async () => (await import("./screens/sharing.js")).framework],
   role: ["Sharing", async () => (await import("./screens/sharing.js")).role],
+  usage: ["Usage", async () => (await import("./screens/usage.js")).usage],
   "what-if": ["What if", async () => (await import("./screens/what-if.js")).whatIf],
   events: ["Events", async () => (await import("./screens/events.js")).events],
   find: ["", async () => (await import("./screens/find.js")).find],

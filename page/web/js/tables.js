@@ -8,8 +8,8 @@ import { amount, clock, mib, number, percent, span } from "./words.js";
 
 /** @type {Column<Held>[]} */
 export const HELD = [
-  ["Cores", "number", (held) => number(held.cpus)],
-  ["Memory", "number", (held) => mib(held.mem)],
+  ["Cores allocated", "number", (held) => number(held.cpus)],
+  ["Memory allocated", "number", (held) => mib(held.mem)],
 ];
 
 /** @type {Column<Shared>} */
@@ -48,7 +48,7 @@ export const tasks = (rows, now, empty) =>
   );
 
 /** @type {(resource: string, held: number[]) => View} */
-const used = (resource, [part, whole]) => [
+const portion = (resource, [part, whole]) => [
   `${amount(resource, part)} of ${amount(resource, whole)}`,
   bar(whole, { c0: part }),
 ];
@@ -68,8 +68,8 @@ export const agents = (rows, empty) =>
         "",
         (agent) => [link("agent", { id: agent.id }, agent.host), serial(agent.id), quiet(agent.attributes.join(", "))],
       ],
-      ["Cores", "part", (agent) => used("cpus", agent.cpus)],
-      ["Memory", "part", (agent) => used("mem", agent.mem)],
+      ["Cores allocated", "part", (agent) => portion("cpus", agent.cpus)],
+      ["Memory allocated", "part", (agent) => portion("mem", agent.mem)],
       ["Tasks", "number", (agent) => number(agent.tasks)],
     ],
     empty,
@@ -92,8 +92,9 @@ export const apps = (rows, empty) =>
           h("p", {}, prose(app.headline ?? "")),
         ],
       ],
-      ["Running", "part", (app) => used("instances", [app.running, app.instances])],
-      ...HELD,
+      ["Running", "part", (app) => portion("instances", [app.running, app.instances])],
+      ["Cores per instance", "number", (app) => number(app.cpus)],
+      ["Memory per instance", "number", (app) => mib(app.mem)],
     ],
     empty,
   );

@@ -26,7 +26,7 @@ type Framework = Shared & {
   waits: string | null;
 };
 type Role = Shared & { weight: number; guarantee: string; limit: string };
-type Resource = { name: string; total: number; used: number; offered: number };
+type Resource = { name: string; total: number; allocated: number; offered: number };
 type Cluster = {
   now: number;
   visitor: string | null;
@@ -102,11 +102,22 @@ type Terminal = {
   application_cursor: boolean;
   bracketed_paste: boolean;
 };
+type Sample = Record<"time" | "cpu_seconds" | "memory_bytes", number>;
+type UsageGroup = "role" | "user" | "framework";
+type UsageRow = Record<UsageGroup, string | null> &
+  Record<`${"allocated" | "used"}_${"core" | "memory_gib" | "gpu"}_hours`, number | null> & { tasks_started: number };
+type SparkPod = Record<"id" | "state" | "message", string> &
+  Record<"created" | "since", number> &
+  Record<"task" | "host", string | null>;
+type SparkApp = Record<"id" | "name" | "role" | "mode" | "state" | "headline", string> &
+  Record<"running" | "waiting" | "cpus" | "created", number> &
+  Record<"owner" | "ui", string | null> &
+  Record<"ended" | "exit_code", number | null> & { lines?: string[]; pods?: SparkPod[] };
 
 type Routes = {
   cluster: Cluster;
   attention: { total: number; rows: Concern[] };
-  history: Record<"times" | "total" | "used" | "offered", number[]> & { roles: Record<string, number[]> };
+  history: Record<"times" | "total" | "allocated" | "offered", number[]> & { roles: Record<string, number[]> };
   map: { each: number; cells: { id: string; host: string; state: string; load: number }[] };
   agents: Listed<AgentRow>;
   agent: { view: AgentView; concern: Concern | null };
@@ -119,7 +130,15 @@ type Routes = {
     timeline: [number, string][];
     may_run: boolean;
   };
-  usage: Record<"time" | "cpu_seconds" | "memory_bytes" | "processes", number>;
+  usage: Sample & { processes: number };
+  "usage-history": { samples: Sample[] };
+  accounting: Listed<UsageRow> & {
+    since: number;
+    until: number;
+    by: UsageGroup[];
+    total: UsageRow;
+    warnings: string[];
+  };
   files: Listed<{ name: string; size_bytes: number; directory: boolean }>;
   tail: { text: string; skipped: boolean; offset: number; file: string };
   events: Listed<Happening>;
@@ -131,10 +150,8 @@ type Routes = {
   job: { job: Job; lines: string[] };
   "job-output": { text: string; whole: boolean };
   dag: { file: string; nodes: DagNode[] };
-  spark: {
-    applications: (Record<"id" | "name" | "role" | "state" | "headline", string> &
-      Record<"running" | "waiting", number>)[];
-  };
+  spark: { applications: SparkApp[] };
+  "spark-app": { app: SparkApp; may_run: boolean };
 };
 
 // Marathon's API, as far as the page reads it.

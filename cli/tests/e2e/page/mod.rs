@@ -1,7 +1,9 @@
 //! Seeing the cluster: the page in a real browser, `allot top` in a real terminal, Prometheus and traces.
 
+mod accounting;
 mod guards;
 mod monitoring;
+mod spark;
 mod stories;
 mod top;
 mod user;

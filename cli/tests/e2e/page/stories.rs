@@ -46,9 +46,9 @@ fn a_user_deploys_breaks_understands_and_repairs_an_app() {
     // Into a task by the keys: its use, its files, a shell, and its output as it comes.
     user.presses("j")
         .presses("Enter")
-        .sees("asked for 64 MiB")
+        .sees("64 MiB allocated")
         .sees("serving the shop");
-    user.until(r"/uses [1-9][\d.,]* [KM]iB/.test(document.body.innerText)");
+    user.until(r"/[1-9][\d.,]* [KM]iB used/.test(document.body.innerText)");
     user.chooses("Files")
         .chooses("data/")
         .chooses("today")

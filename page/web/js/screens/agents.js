@@ -54,7 +54,7 @@ export const agent =
       fullness({
         name,
         total: sum(view.total, name),
-        used: sum(view.allocated, name),
+        allocated: sum(view.allocated, name),
         offered: sum(view.offered, name),
       }),
     );

@@ -51,9 +51,9 @@ async function attention({ now, agents, answering, tasks }) {
 }
 
 /** @type {(resource: string, history: Routes["history"]) => Tag} */
-function curves(resource, { times, total, used, offered, roles }) {
+function curves(resource, { times, total, allocated, offered, roles }) {
   const series = Object.entries(roles).map(([role, values], at) => ({ name: `role ${role}`, tone: `c${at}`, values }));
-  const others = used.map((all, at) =>
+  const others = allocated.map((all, at) =>
     Math.max(
       0,
       series.reduce((rest, { values }) => rest - values[at], all),
@@ -64,7 +64,7 @@ function curves(resource, { times, total, used, offered, roles }) {
   series.push({
     name: "free",
     tone: "free",
-    values: total.map((all, at) => Math.max(0, all - used[at] - offered[at])),
+    values: total.map((all, at) => Math.max(0, all - allocated[at] - offered[at])),
   });
   return chart("area", times, series, (n) => amount(resource, n));
 }
@@ -73,14 +73,14 @@ function curves(resource, { times, total, used, offered, roles }) {
 function map({ each, cells }) {
   const dense = cells.length > NAMED_MAX;
   const all = cells.map(({ id, host, state, load }) => {
-    const title = `${host}: ${state}, ${percent(load)} in use`;
+    const title = `${host}: ${state}, ${percent(load)} allocated`;
     const props = { key: id, href: address("agent", { id }), class: tone(state), title, tabindex: dense && -1 };
     return h("a", props, !dense && [host, serial(id)], bar(1, { c0: load }));
   });
   return panel(
     "Agents",
     h("div", { class: dense ? "map dense" : "map" }, all),
-    quiet(each > 1 ? `how full; ${each} in a cell` : "how full"),
+    quiet(each > 1 ? `allocated share; ${each} in a cell` : "allocated share"),
   );
 }
 
@@ -120,7 +120,10 @@ export function cluster() {
     return [
       head,
       sums.agents > 0 && [
-        columns(panel("Over time", curves(resource, history), choices), panel("Now", sums.resources.map(fullness))),
+        columns(
+          panel("Allocation over time", curves(resource, history), choices),
+          panel("Now", sums.resources.map(fullness)),
+        ),
         columns(map(agents), panel("Who holds what", shares, link("sharing", {}, "Sharing"))),
       ],
       panel("Lately", lately, link("events", {}, "All events")),

@@ -2,12 +2,10 @@
 
 import { button } from "../actions.js";
 import { ask, get, patient } from "../api.js";
-import { bar } from "../charts.js";
 import { h } from "../dom.js";
 import { choice, pager, searchBox, table, unfiltered } from "../lists.js";
 import { follower } from "../output.js";
 import {
-  apart,
   columns,
   command,
   facts,
@@ -25,7 +23,8 @@ import {
 import { here, search } from "../route.js";
 import { shell } from "../shell.js";
 import * as tables from "../tables.js";
-import { amount, bytes, clock, named, number, span, sum } from "../words.js";
+import { meter, plots } from "../task-usage.js";
+import { amount, bytes, clock, number, span } from "../words.js";
 
 /** @type {Open} */
 export const tasks =
@@ -55,23 +54,6 @@ function timeline({ timeline, ended }, now) {
     return h("li", { class: tone(word) }, state(word), quiet(clock(time), until && `, for ${span(until - time)}`));
   });
   return h("ol", { class: "timeline" }, steps);
-}
-
-/** @type {(task: Query) => (asked: Amounts) => Promise<View>} Cores are the mean between the last readings. */
-function meter(task) {
-  /** @type {Routes["usage"][]} */
-  let readings = [];
-  return async (asked) => {
-    const last = await get("usage", task);
-    readings = [...readings.slice(-3), last];
-    const [first] = readings;
-    const cpus = Math.max(0, last.cpu_seconds - first.cpu_seconds) / (last.time - first.time);
-    return Object.entries({ cpus, mem: last.memory_bytes / 2 ** 20 }).map(([name, used]) => {
-      const held = sum(asked, name);
-      const words = `uses ${Number.isNaN(used) ? "…" : amount(name, used)}, asked for ${amount(name, held)}`;
-      return h("div", {}, apart(named(name), words), bar(Math.max(held, used || 0), { c0: used || 0 }, held));
-    });
-  };
 }
 
 /** @type {(task: Query, params: Params) => Promise<View>} */
@@ -109,6 +91,7 @@ export function task({ id, framework }, left) {
   const name = { id, framework };
   const [follow, measure, terminal] = [follower(name), meter(name), shell(name, left)];
   const [usage, sandbox] = [patient(quiet("Asking its agent …")), patient(quiet("Asking its agent …"))];
+  const history = patient(null);
   /** @type {(show: string, params: Params) => Promise<View>} A file is named with a slash before it. */
   const inside = async (show, params) => {
     if (show === "shell") return terminal();
@@ -124,9 +107,11 @@ export function task({ id, framework }, left) {
     const { view } = task;
     const runs = task.state === "running";
     const show = params.show ?? (task.state === "failed" ? "/stderr" : "/stdout");
-    const [lines, used, content] = await Promise.all([
+    const [lines, used, plotted, content] = await Promise.all([
       !runs && reasons("task", id),
       runs && usage(() => measure(view.resources).catch(missing)),
+      // Older agents keep no history, and the sandbox panel reports an unreachable agent.
+      history(() => plots(name, view.resources).catch(() => false)),
       sandbox(() => inside(show, params).catch(missing)),
     ]);
     const choices = [
@@ -152,10 +137,11 @@ export function task({ id, framework }, left) {
             Framework: link("framework", { id: view.framework_id }, view.framework_name),
             Role: link("role", { id: view.role }, view.role),
             Agent: link("agent", { id: view.agent_id }, view.hostname),
-            "Asked for": asked.join(", "),
+            Allocated: asked.join(", "),
           }),
         ),
       ),
+      plotted,
       panel("Sandbox", content, tabs("show", show, choices)),
       command("task", "logs", "--follow", view.id),
     ];

@@ -60,7 +60,7 @@ function compared({ today, proposed, tasks, agents, seconds, one_in }) {
     ]),
     columns(
       ...today.roles.map(({ name }, at) => both(`Share of role ${name}`, (played) => played.roles[at].share, percent)),
-      both("Cores in use", (played) => played.cpus, percent),
+      both("Cores allocated", (played) => played.cpus, percent),
       both("Tasks that wait", (played) => played.waiting, number),
     ),
   ];

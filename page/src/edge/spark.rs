@@ -1,0 +1,45 @@
+//! Shows and kills one Spark application. The framework checks the visitor's permissions.
+
+use allotment_security::{Object, Right};
+use axum::Json;
+use axum::extract::Query;
+use http::Method;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::Visit;
+use super::problem::{Answer, Problem};
+use super::remote::text;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Application {
+    id: String,
+}
+
+impl Application {
+    fn path(&self) -> Result<String, Problem> {
+        // Ids are Kubernetes names, and the framework does not decode its paths.
+        let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        let id = &self.id;
+        if id.is_empty() || !id.chars().all(is_valid) {
+            return Err(Problem::invalid(format!(
+                "invalid application id {id:?}: see `allot spark list --all`"
+            )));
+        }
+        Ok(format!("/v1/applications/{id}"))
+    }
+}
+
+pub(super) async fn show(visit: Visit, Query(named): Query<Application>) -> Answer {
+    let app = visit.framework("spark").await?.get(&named.path()?).await?;
+    let may_run = visit
+        .visitor
+        .caller
+        .can(Right::Run, Object::Role(text(&app["role"])));
+    Ok(Json(json!({ "app": app, "may_run": may_run })))
+}
+
+pub(super) async fn kill(visit: Visit, Query(named): Query<Application>) -> Answer {
+    let spark = visit.framework("spark").await?;
+    spark.call(Method::DELETE, &named.path()?).await.map(Json)
+}
