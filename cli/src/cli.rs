@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use crate::context::{self, COMMON, Connection, Context};
 use crate::{
     access, app, completions, condor, demo, events, framework, image, job, local, manual, node,
-    output, role, roles, run, serve, setup, sim, task, top, why,
+    output, role, roles, run, serve, setup, sim, task, top, usage, why,
 };
 
 /// A cluster manager in the two-level style of Apache Mesos.
@@ -72,6 +72,8 @@ enum Command {
     Role(role::Args),
     /// The cluster at a glance, with keys to go into a task, its log and a shell
     Top,
+    /// Show allocated and used core, memory and GPU hours by role, user and framework
+    Usage(usage::Args),
     /// What happens in the cluster
     Events(events::Args),
     /// Make this machine a part of a secured cluster, or the first one of a new one
@@ -212,6 +214,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Task(args) => task::run(&ctx, args).boxed_local(),
         Command::Role(args) => role::run(&ctx, args).boxed_local(),
         Command::Top => top::run(&ctx).boxed_local(),
+        Command::Usage(args) => usage::run(&ctx, args).boxed_local(),
         Command::Events(ref args) => events::run(&ctx, args).boxed_local(),
         Command::Setup(args) => setup::run(args).boxed_local(),
         Command::Login(args) => access::login(&ctx, args).boxed_local(),

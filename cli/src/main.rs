@@ -45,6 +45,7 @@ mod sim;
 mod spark;
 mod task;
 mod top;
+mod usage;
 mod view;
 mod why;
 

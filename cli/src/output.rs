@@ -144,19 +144,21 @@ pub(crate) async fn listing<R: Row>(
 /// Prints rows once.
 pub(crate) fn rows<R: Row>(format: Format, rows: &[R]) -> anyhow::Result<()> {
     match format {
-        Format::Table => {
-            let cells: Vec<_> = rows.iter().map(Row::cells).collect();
-            let colours = colours_on_stdout();
-            let table = table::table(R::COLUMNS, &cells, colours, room());
-            text(&table.text)?;
-            if table.left_out.is_empty() {
-                return Ok(());
-            }
-            let more = format!("not shown: {}; --wide shows all", table.left_out.join(", "));
-            line(&paint(&more, Tone::Dim, colours))
-        }
+        Format::Table => cells(R::COLUMNS, &rows.iter().map(Row::cells).collect::<Vec<_>>()),
         Format::Json | Format::Yaml => structured(format, &rows),
     }
+}
+
+/// Prints a table; `columns` are as in [`Row::COLUMNS`].
+pub(crate) fn cells(columns: &[&str], rows: &[Vec<Cell>]) -> anyhow::Result<()> {
+    let colours = colours_on_stdout();
+    let table = table::table(columns, rows, colours, room());
+    text(&table.text)?;
+    if table.left_out.is_empty() {
+        return Ok(());
+    }
+    let more = format!("not shown: {}; --wide shows all", table.left_out.join(", "));
+    line(&paint(&more, Tone::Dim, colours))
 }
 
 /// Whether the user asked for whole tables.

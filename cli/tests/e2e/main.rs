@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod accounting;
 mod apps;
 mod bad_input;
 mod balancer;
