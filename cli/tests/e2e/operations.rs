@@ -256,7 +256,7 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     let install = std::fs::read_to_string(docs.join("install.md")).unwrap();
     let folder = folder();
     let mut machines = Machines::boot(folder.path());
-    machines.follow(&section(&install, "## Three machines"));
+    machines.follow(&section(&install, "## Set up a three-machine cluster"));
     machines.whole();
 
     // systemd's own opinion, where it is installed.
@@ -284,7 +284,7 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     let before = cluster(&machines);
 
     // The first machine's disk is exchanged, with `--bootstrap` in its settings.
-    machines.follow(&section(&page, "## A master died"));
+    machines.follow(&section(&page, "## Replace a failed master"));
     machines.whole();
     assert_eq!(cluster(&machines), before);
     assert_eq!(machines.list("task", "TASK_RUNNING", "id"), tasks);
@@ -293,7 +293,7 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     machines.whole();
     assert_eq!(machines.list("task", "TASK_RUNNING", "id"), tasks);
 
-    machines.follow(&section(&page, "## A machine goes for good"));
+    machines.follow(&section(&page, "## Decommission an agent"));
     eventually("the app runs on the other two", || {
         let nodes = machines.list("node", "registered", "hostname");
         let tasks = machines.list("task", "TASK_RUNNING", "id");
