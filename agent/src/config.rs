@@ -10,7 +10,7 @@ use allotment_security::Credentials;
 use allotment_types::{FaultDomain, Resources};
 
 use super::attributes::Attributes;
-use super::core::ExecutorSettings;
+use super::core::{ExecutorSettings, Oversubscription};
 pub use super::fetcher::{FetcherSettings, Proxies};
 pub use super::isolation::{Capabilities, Isolation, Isolator, IsolatorSettings};
 use super::provisioning::ProvisionSettings;
@@ -33,6 +33,8 @@ pub struct Config {
     pub work_dir: PathBuf,
     /// What to offer; `None`: the machine's cores, memory and disk, and ports 31000 to 32000.
     pub resources: Option<Resources>,
+    /// Offer allocated but unused CPU as revocable; `None`: off.
+    pub oversubscription: Option<Oversubscription>,
     /// What frameworks may choose by, such as `rack:r7; gpu:a100`.
     pub attributes: Attributes,
     /// The region and zone it stands in, when they are known; frameworks that are not region-aware
@@ -208,6 +210,7 @@ impl Default for Config {
             masters: vec!["http://127.0.0.1:5050".to_owned()],
             work_dir: PathBuf::from("allot-agent"),
             resources: None,
+            oversubscription: None,
             attributes: Attributes::default(),
             domain: None,
             isolation: Isolation::Auto,
@@ -270,6 +273,12 @@ impl Config {
                 larger_name: "recovery_timeout",
                 larger: recovery,
             });
+        }
+        if self
+            .oversubscription
+            .is_some_and(|o| o.evict_after.is_zero())
+        {
+            return zero("evict_starved_after", "30s");
         }
         if self.pids_max == 0 {
             return zero("pids_max", "4096");

@@ -42,6 +42,8 @@ pub(crate) struct Args {
     /// machine]
     #[arg(long, value_name = "RESOURCES", value_parser = allotment_agent::resources)]
     resources: Vec<Resources>,
+    #[command(flatten)]
+    oversubscription: roles::oversubscription::OversubscriptionFlags,
     /// Where the master and the agents stand, as region/zone; give it once for all or once per
     /// agent: the master then stands in the first one
     #[arg(long, value_name = "REGION/ZONE")]
@@ -140,6 +142,7 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
                 ))
             })?,
             resources,
+            oversubscription: args.oversubscription.settings(),
             attributes: Attributes::default(),
             domain,
         })

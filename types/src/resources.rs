@@ -8,6 +8,7 @@ mod fixed;
 mod lot;
 mod name;
 mod ranges;
+mod revocable;
 mod sense;
 mod size;
 mod text;

@@ -8,9 +8,11 @@
 //! - `isolators`: what stands between a container and the machine, one file each.
 //! - `unpack`: one that unpacks images where the agent is not root. `usage`: what a container uses now.
 //! - `sys`: all unsafe code. `floor`: what benchmarks compare with.
+//! - `cpu_time`: cheap CPU samples for oversubscription.
 //!
 //! What is started and ended, and when, is decided by [`crate::core`].
 
+mod cpu_time;
 mod floor;
 mod init;
 mod isolators;
@@ -21,6 +23,7 @@ mod sys;
 mod unpack;
 mod usage;
 
+pub(crate) use cpu_time::sample_cpu;
 pub use floor::run_floor;
 pub use launcher::launcher_main;
 pub use supervisor::process::LauncherError;

@@ -9,6 +9,7 @@ use allotment_proto::mesos::linux_info::IpcMode;
 use prost::Message;
 
 use super::docker::Options;
+use super::oversubscription::requests_revocable_cpus;
 use crate::isolation::Isolator;
 
 /// The longest secret, in bytes.
@@ -65,6 +66,9 @@ pub struct Confinement {
     /// Capabilities that it does without.
     #[prost(uint64, tag = "14")]
     pub dropped_capabilities: u64,
+    /// Its cpus are revocable, so it runs at idle priority.
+    #[prost(bool, tag = "50")]
+    pub revocable: bool,
 }
 
 /// The size of a terminal in characters; 0 for unknown.
@@ -159,6 +163,7 @@ impl Confinement {
     fn read(info: &mesos::TaskInfo, standing: Standing) -> Result<Self, String> {
         let mut confinement = Self::default();
         confinement.read_limits(info)?;
+        confinement.revocable = requests_revocable_cpus(&info.resources);
         if let Some(container) = &info.container {
             confinement.read_container(container, standing)?;
         }

@@ -47,6 +47,7 @@ impl Core {
                 probed,
             } => self.on_probed(now, &container, which, &probed, &mut step),
             Input::UsageSampled { readings } => self.on_usage_sampled(now, readings, &mut step),
+            Input::CpuSampled { at, samples } => self.on_cpu_sampled(now, at, samples, &mut step),
             Input::SandboxFound {
                 sandbox,
                 agent,

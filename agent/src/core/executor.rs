@@ -358,6 +358,8 @@ impl Custom {
             verdict.message.clone_from(&fate.message);
             if fate.reason == Reason::AgentRemoved {
                 verdict.state = gone;
+            } else if fate.reason == Reason::ContainerPreempted {
+                verdict.state = TaskState::TaskKilled;
             }
         }
         verdict

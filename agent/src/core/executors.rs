@@ -20,6 +20,7 @@ use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, TaskId, Times
 use super::executor::{Custom, Executor, ExecutorKey, Kind, Phase, event_of};
 use super::launch;
 use super::launch::Refusal;
+use super::oversubscription::check_same_priority;
 use super::sandbox::ContainerId;
 use super::task::{Host, Hosted, Task};
 use super::{Core, Effect, Record, Step};
@@ -99,6 +100,7 @@ impl Core {
                 &self.free,
             );
             let mountable = fitting.and_then(|resources| {
+                check_same_priority(info, &id, &resources)?;
                 if !fresh && resources.volumes().next().is_some() {
                     return Err(Refusal::invalid(format!(
                         "task {id} asks for a persistent volume, but its executor runs already \

@@ -240,7 +240,7 @@ impl Core {
         self.kill_each(now, &tasks, Why::ExecutorShutdown, step);
     }
 
-    fn kill_each(&mut self, now: Timestamp, keys: &[Key], why: Why, step: &mut Step) {
+    pub(super) fn kill_each(&mut self, now: Timestamp, keys: &[Key], why: Why, step: &mut Step) {
         for key in keys {
             let tells_killing = self.tells_killing(&key.0);
             if let Some(task) = self.tasks.get_mut(key) {

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use allotment_proto::{allot, executor, mesos};
-use allotment_types::{AgentId, FaultDomain, Resources, Timestamp};
+use allotment_types::{AgentId, FaultDomain, Fixed, Resources, Timestamp};
 
 use super::check::{Probe, Probed, Which};
 use super::exec::NoEntry;
@@ -14,6 +14,7 @@ use super::executors::CallRefusal;
 use super::launch::Launch;
 use super::logs::LogBound;
 use super::nested::{Done, NestedId, NestedOrder, Nesting};
+use super::oversubscription::{CpuSample, Oversubscription};
 use super::sandbox::{ContainerId, SandboxId};
 
 /// What stays the same while an agent runs.
@@ -28,6 +29,8 @@ pub struct Settings {
     /// Everything there is to offer; in a core that runs, with what was reserved and made volumes
     /// at run time.
     pub resources: Resources,
+    /// Offer allocated but unused CPU as revocable; `None`: off.
+    pub oversubscription: Option<Oversubscription>,
     /// What frameworks choose by.
     pub attributes: Vec<mesos::Attribute>,
     /// Where it stands.
@@ -151,6 +154,13 @@ pub enum Input {
     UsageSampled {
         /// One for each container that still has processes.
         readings: Vec<(ContainerId, super::Reading)>,
+    },
+    /// The containers of [`super::Core::cpu_targets`] were measured.
+    CpuSampled {
+        /// The time of the measurement.
+        at: Timestamp,
+        /// One for each container that still runs.
+        samples: Vec<CpuSample>,
     },
     /// A sandbox of an earlier run lies in the work folder.
     SandboxFound {
@@ -439,6 +449,10 @@ pub struct Overview {
     pub total: Resources,
     /// What no task holds.
     pub free: Resources,
+    /// The estimate of allocated but unused cores.
+    pub revocable_cpus_total: Fixed,
+    /// Revocable cores that tasks hold.
+    pub revocable_cpus_used: Fixed,
     /// Since the start.
     pub counts: Counts,
 }

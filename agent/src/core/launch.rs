@@ -14,6 +14,7 @@ use super::logs;
 use super::logs::LogBounds;
 use super::nested::Nesting;
 use super::network::Network;
+use super::oversubscription::requests_revocable_cpus;
 use super::volumes::{Mounted, mounted, put_again};
 use super::{Confinement, ContainerId, Owner, SandboxId, Settings};
 
@@ -188,8 +189,9 @@ pub(super) fn plan_executor(
     };
     let subject = format!("executor {id}");
     let resources = fitting(settings, agent, framework, &subject, &asked, free)?;
-    let confinement =
+    let mut confinement =
         Confinement::of(&asked).map_err(|what| invalid(format!("asks for {what}")))?;
+    confinement.revocable = requests_revocable_cpus(&info.resources);
     let grace = settings.shutdown_grace(info);
     let mut own = vec![
         ("MESOS_EXECUTOR_ID", id.to_string()),

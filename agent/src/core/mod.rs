@@ -14,6 +14,7 @@
 //! - [`launch`]: from a task as the wire describes it to a container, or to a refusal.
 //! - [`logs`]: how large its output may grow.
 //! - `metering`: usage accounting.
+//! - `oversubscription`: unused CPU offered as revocable, and evictions.
 //! - [`checkpoint`]: what an earlier run wrote down; [`recover`]: going on from there.
 //! - [`volumes`]: reservations and volumes, made at run time.
 //! - [`random`]: the seeded generator behind ids and jitter.
@@ -42,6 +43,7 @@ pub mod master_session;
 mod metering;
 pub mod nested;
 pub mod network;
+mod oversubscription;
 pub mod random;
 pub mod recover;
 mod register;
@@ -74,6 +76,8 @@ pub use metering::{Point, Reading};
 pub use nested::{
     Done, Harshness, NestedEnd, NestedId, NestedOrder, NestedState, NestedView, Nesting,
 };
+use oversubscription::Estimator;
+pub use oversubscription::{CpuSample, CpuTarget, Oversubscription};
 use random::Random;
 pub use recover::Shrunk;
 pub use sandbox::{ContainerId, Owner, SandboxId};
@@ -107,6 +111,8 @@ pub struct Core {
     nested: nested::Books,
     metering: Metering,
     free: Resources,
+    /// `None` unless this agent oversubscribes.
+    estimator: Option<Estimator>,
     /// Sandboxes of ended tasks by the time of their deletion.
     collect_at: BTreeMap<(Timestamp, SandboxId), AgentId>,
     /// By how much earlier they go because the disk is full.
@@ -151,7 +157,10 @@ impl Core {
         let random = Random::new(seed);
         let session = Session::new(now, process);
         Self {
-            free: settings.resources.clone(),
+            free: settings.capacity(),
+            estimator: settings
+                .oversubscription
+                .map(|o| Estimator::new(o.evict_after)),
             settings,
             random,
             agent,
@@ -210,7 +219,11 @@ impl Core {
             updates_pending: self.tasks.values().map(Task::n_pending).sum(),
             sandboxes_kept: self.collect_at.len(),
             total: self.settings.resources.clone(),
-            free: self.free.clone(),
+            free: self
+                .free
+                .filter(|name, lot| self.settings.resources.get(name, lot).is_some()),
+            revocable_cpus_total: self.revocable_estimate(),
+            revocable_cpus_used: self.revocable_held(),
             counts: self.counts,
         }
     }

@@ -69,7 +69,7 @@ impl Core {
             }
         }
         if settings.tasks_outlive_agent {
-            let held = checkpoint.held();
+            let held = checkpoint.held().without_revocable_cpus();
             let lacks = settings.resources.shortfalls(&held);
             if !lacks.is_empty() {
                 let offered = settings.resources;
@@ -118,6 +118,9 @@ impl Core {
         }
         core.take_up_executors(now, &mut step);
         core.meter_recovered(now);
+        let allowed = core.settings.capacity().revocable_cpus();
+        let cause = "the agent restarted with fewer cpus or without --oversubscribe";
+        core.evict_unless_within(now, allowed, cause, &mut step);
         core.settle_all(now, &mut step);
         Ok((core, step))
     }
@@ -244,7 +247,7 @@ impl Core {
             self.on_ended(now, container, (outcome, left), step);
         }
         // Whatever they held of what there was then, now all there is is free.
-        self.free = self.settings.resources.clone();
+        self.free = self.settings.capacity();
     }
 
     /// Everything that a later run needs, in records.

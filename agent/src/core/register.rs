@@ -71,6 +71,7 @@ impl Core {
             task.on_new_session();
         }
         self.settle_all(now, step);
+        self.repeat_estimate(step);
     }
 
     /// The master does not want this agent, as it is.
@@ -85,6 +86,10 @@ impl Core {
         step.then.push(Effect::Disconnect { session, reason });
         self.session
             .on_rejected(now, session, &self.settings, &mut self.random);
+        // An older master rejects an agent whose tasks hold more than it declares. Revocable tasks
+        // must not keep the ordinary ones out of the cluster.
+        let declared = self.settings.resources.revocable_cpus();
+        self.evict_unless_within(now, declared, "the master rejected this agent", step);
     }
 
     /// The connection broke.

@@ -104,6 +104,8 @@ pub(super) enum Why {
     Group,
     /// Its framework ended the executor that it belongs to.
     ExecutorShutdown,
+    /// Its revocable cpus were taken back.
+    Evicted,
 }
 
 /// An order to kill.

@@ -179,6 +179,16 @@ fn registry(overview: &Overview, uptime: f64) -> Registry {
         "Sandboxes of ended tasks that are not collected yet",
         count(overview.sandboxes_kept),
     );
+    gauge(
+        "slave_cpus_revocable_total",
+        "Allocated but unused cores that are offered as revocable",
+        overview.revocable_cpus_total.as_f64(),
+    );
+    gauge(
+        "slave_cpus_revocable_used",
+        "Revocable cores that tasks hold",
+        overview.revocable_cpus_used.as_f64(),
+    );
     let used = overview.total.minus(&overview.free);
     for name in [Name::CPUS, Name::MEM, Name::DISK] {
         let amount = |resources: &Resources| resources.scalar(&name).as_f64();

@@ -6,12 +6,14 @@
 //! - `exec`: programs beside tasks; `attach`: tasks' own terminals; `nested`: containers in
 //!   containers; `probe`: checks of tasks.
 //! - `images`: what an agent has of them. `sampler`: CPU and memory samples for accounting.
+//! - `cpu_sampler`: measures containers for oversubscription.
 //! - `executors`: connections of custom executors; `executor_grpc`: how they come over gRPC.
 //! - `guard`: who may use the port. `http`: the port, with `files`, `follow`, `usage` and `mesos`, the APIs that Mesos' clients know.
 //! - `store`: the work folder. `checkpoint`: what is written down there. `detect`: the machine.
 
 mod attach;
 mod checkpoint;
+mod cpu_sampler;
 mod detect;
 mod driver;
 mod exec;
@@ -84,6 +86,15 @@ pub enum StartError {
     /// Live tasks hold more than the settings offer.
     #[error(transparent)]
     Shrunk(#[from] Shrunk),
+    /// Revocable tasks cannot be given a lower priority on this machine.
+    #[error(
+        "--oversubscribe requires the cgroups/cpu isolator, which is unavailable: {reason}; run \
+         the agent as root with that isolator, or remove --oversubscribe"
+    )]
+    Oversubscription {
+        /// Why the isolator is unavailable.
+        reason: String,
+    },
 }
 
 /// Why a running agent ended by itself.
@@ -177,6 +188,13 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
     provisioner.tidy().await;
     let containerizer =
         Containerizer::start(container_settings, earlier_containers, inputs.clone()).await?;
+    if config.oversubscription.is_some() {
+        if let Err(error) = cpu_sampler::require_cpu_isolator(&containerizer.found) {
+            containerizer.stop().await;
+            return Err(error);
+        }
+        tokio::spawn(cpu_sampler::run(queries.clone(), inputs.clone()));
+    }
     let settings = settings(&config, address, &containerizer, &work_dir, &earlier);
     tracing::info!(
         url = %settings.url(),
@@ -336,6 +354,7 @@ fn settings(
             .resources
             .clone()
             .unwrap_or_else(|| detected(work_dir, earlier)),
+        oversubscription: config.oversubscription,
         attributes: attributes.to_wire(),
         domain: config.domain.clone(),
         n_masters: config.masters.len(),
@@ -382,7 +401,9 @@ fn detected(work_dir: &Path, earlier: &Checkpoint) -> Resources {
     let Some(before) = earlier.resources() else {
         return now;
     };
-    if now.contains(&earlier.held().declared()) && before.reapplied_to(&now).is_ok() {
+    if now.contains(&earlier.held().without_revocable_cpus().declared())
+        && before.reapplied_to(&now).is_ok()
+    {
         now
     } else {
         before.declared()

@@ -6,14 +6,16 @@ use tokio::sync::oneshot;
 
 use super::driver::Driver;
 use crate::core::{
-    Attachable, Command, ContainerId, Launch, NestedId, NestedState, NestedView, NoEntry, Overview,
-    Point,
+    Attachable, Command, ContainerId, CpuTarget, Launch, NestedId, NestedState, NestedView,
+    NoEntry, Overview, Point,
 };
 
 /// A question to the loop.
 #[derive(Debug)]
 pub(super) enum Query {
     Overview(oneshot::Sender<Overview>),
+    /// Answers at once with the containers to sample for oversubscription.
+    CpuTargets(oneshot::Sender<Vec<CpuTarget>>),
     /// Answers at once whether the task runs or is about to.
     IsLive(FrameworkId, TaskId, oneshot::Sender<bool>),
     /// Answers at once with the first process of the task's own container.
@@ -70,6 +72,9 @@ impl Driver {
         match query {
             Query::Overview(reply) => {
                 let _ = reply.send(self.core.overview());
+            }
+            Query::CpuTargets(reply) => {
+                let _ = reply.send(self.core.cpu_targets());
             }
             Query::IsLive(framework, task, reply) => {
                 let _ = reply.send(self.core.is_live(&framework, &task));

@@ -57,6 +57,7 @@ impl Agent {
             kill_grace: GRACE,
             gc_delay: secs(3600),
             gc_headroom_permille: 100,
+            oversubscription: None,
             work_dir: "/work".to_owned(),
             environment: vec![("PATH".to_owned(), "/bin".to_owned())],
             tasks_outlive_agent: true,

@@ -62,6 +62,8 @@ pub(crate) struct AgentSettings {
     pub(crate) port: u16,
     /// What it hands out.
     pub(crate) resources: Resources,
+    /// Whether and how it offers unused CPU as revocable.
+    pub(crate) oversubscription: Option<allotment_agent::core::Oversubscription>,
     /// What frameworks may choose it by.
     pub(crate) attributes: Attributes,
     /// Where it stands.
@@ -171,6 +173,7 @@ impl Cluster {
                 masters: vec![master_url.clone()],
                 work_dir: settings.folder.join(format!("agent-{i}")),
                 resources: Some(agent.resources.clone()),
+                oversubscription: agent.oversubscription,
                 attributes: agent.attributes.clone(),
                 domain: agent.domain.clone(),
                 // A local cluster is one process, and what it started ends with it, also when it

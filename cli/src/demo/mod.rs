@@ -114,6 +114,7 @@ fn settings(folder: PathBuf) -> anyhow::Result<Settings> {
                 resources: Resources::cpus_mem(Fixed::units(*cpus), Fixed::units(*mem))
                     .with_scalar(Name::DISK, Fixed::units(1024))
                     .with_ranges(Name::PORTS, ports),
+                oversubscription: None,
                 attributes: allotment_agent::Attributes::default(),
                 domain: None,
             }

@@ -11,6 +11,7 @@ use allotment_agent::{
 };
 use allotment_types::{FaultDomain, Resources};
 
+use super::oversubscription::OversubscriptionFlags;
 use super::registries::Registries;
 use super::{Common, Role, duration, serve, set, state_folder, usage};
 use crate::context::Context;
@@ -41,6 +42,8 @@ pub(crate) struct Args {
     /// file with either as file:///path [default: what the machine has]
     #[arg(long, value_parser = allotment_agent::resources)]
     resources: Option<Resources>,
+    #[command(flatten)]
+    oversubscription: OversubscriptionFlags,
     /// Facts that frameworks may choose by, such as `rack:r7;zone:eu`
     #[arg(long)]
     attributes: Option<Attributes>,
@@ -286,6 +289,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         credentials: joined.credentials,
         work_dir,
         resources: args.resources,
+        oversubscription: args.oversubscription.settings(),
         attributes: args.attributes.unwrap_or_default(),
         domain: args.domain,
         isolation: args.isolation,

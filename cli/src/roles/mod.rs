@@ -6,6 +6,7 @@ pub(crate) mod agent;
 pub(crate) mod allocator;
 pub(crate) mod batch;
 pub(crate) mod master;
+pub(crate) mod oversubscription;
 mod registries;
 pub(crate) mod services;
 pub(crate) mod spark;

@@ -27,6 +27,7 @@ mod nonroot;
 mod offers;
 mod operations;
 mod operator;
+mod oversubscription;
 mod page;
 mod pods;
 mod regions;

@@ -90,7 +90,8 @@ pub trait Allocator: fmt::Debug + Send {
 
     /// Resources of `agent` became others: reserved, unreserved, made a volume or no longer one.
     /// With `holder` they stay held by that framework in that role; without, they are and stay
-    /// free. `from` and `to` have the same amounts.
+    /// free. `from` and `to` have the same amounts, except when an oversubscribed agent gains or
+    /// loses free revocable `cpus`: then one of them is empty.
     ///
     /// # Errors
     /// [`ConvertError`] when `from` is not where it should be; nothing changed then.

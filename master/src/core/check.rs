@@ -41,7 +41,7 @@ impl Core {
         agents: impl Iterator<Item = (&'a AgentId, &'a Agent)>,
     ) -> Result<(), String> {
         for (id, agent) in agents {
-            let mut rest = agent.total.clone();
+            let mut rest = agent.capacity();
             let mut allocated = Resources::EMPTY;
             let mut offered = Resources::EMPTY;
             // Of shared volumes everybody may hold a copy, and they stay.

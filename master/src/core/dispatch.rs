@@ -49,6 +49,8 @@ impl Core {
             // agents/executors.rs
             Said::ExecutorEnded(ended) => self.on_executor_ended(agent, &ended),
             Said::ExecutorMessage(message) => self.on_executor_message(agent, message),
+            // agents/revocable.rs
+            Said::RevocableEstimate(estimate) => self.on_revocable_estimate(agent, estimate),
             // agents/liveness.rs
             Said::Unregister(_) => self.on_unregister(conn, agent),
             Said::Register(_) => {

@@ -18,6 +18,7 @@ mod operator;
 mod preemption;
 mod random;
 mod reservations;
+mod revocable;
 mod shares;
 mod store;
 mod tasks;

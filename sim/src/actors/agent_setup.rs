@@ -43,6 +43,7 @@ pub(crate) fn settings(name: &str, total: &Resources) -> Settings {
         kill_grace: defaults.kill_grace,
         gc_delay: defaults.gc_delay,
         gc_headroom_permille: 100,
+        oversubscription: None,
         work_dir: "/sim".to_owned(),
         environment: Vec::new(),
         tasks_outlive_agent: true,

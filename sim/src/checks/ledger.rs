@@ -105,6 +105,7 @@ impl Heard {
             agent_message::Message::Pong(_)
             | agent_message::Message::Usage(_)
             | agent_message::Message::ExecutorEnded(_)
+            | agent_message::Message::RevocableEstimate(_)
             | agent_message::Message::ExecutorMessage(_) => None,
         }
     }

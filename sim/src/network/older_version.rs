@@ -67,7 +67,9 @@ fn older_event(event: &mut Event) -> bool {
 fn older_report(message: &mut AgentMessage) -> bool {
     use agent_message::Message as M;
     match &mut message.message {
-        Some(M::ExecutorEnded(_) | M::ExecutorMessage(_) | M::Usage(_)) => false,
+        Some(
+            M::ExecutorEnded(_) | M::ExecutorMessage(_) | M::Usage(_) | M::RevocableEstimate(_),
+        ) => false,
         Some(M::Register(register)) => {
             register.executors.clear();
             register.attempt = None;

@@ -50,6 +50,8 @@ impl Controller {
 pub(in super::super) enum Setting {
     /// A part of contended cores, on the scale of the version.
     CpuShares(u64),
+    /// Run only when sibling groups leave a core idle (Linux 5.15 and later).
+    CpuIdle,
     /// Microseconds of CPU in every 100 ms.
     CpuQuotaUs(u64),
     MemoryBytes(u64),
@@ -70,7 +72,7 @@ pub(in super::super) enum Setting {
 impl Setting {
     pub(super) const fn controller(&self) -> Controller {
         match self {
-            Self::CpuShares(_) | Self::CpuQuotaUs(_) => Controller::Cpu,
+            Self::CpuShares(_) | Self::CpuIdle | Self::CpuQuotaUs(_) => Controller::Cpu,
             Self::MemoryBytes(_)
             | Self::SwapBytes(_)
             | Self::MemoryRequestBytes(_)
@@ -81,11 +83,11 @@ impl Setting {
         }
     }
 
-    /// Not every kernel has it (swap accounting); its absence is no failure.
+    /// Not every kernel has it (swap accounting, idle groups); its absence is no failure.
     const fn is_optional(&self) -> bool {
         matches!(
             self,
-            Self::SwapBytes(_) | Self::MemoryRequestBytes(_) | Self::EndsTogether
+            Self::CpuIdle | Self::SwapBytes(_) | Self::MemoryRequestBytes(_) | Self::EndsTogether
         )
     }
 
@@ -113,6 +115,7 @@ impl Setting {
         };
         match self {
             Self::CpuShares(shares) => (named("cpu.shares", "cpu.weight"), shares.to_string()),
+            Self::CpuIdle => ("cpu.idle", "1".to_owned()),
             // The period stays the kernel's: 100 ms.
             Self::CpuQuotaUs(us) => (named("cpu.cfs_quota_us", "cpu.max"), us.to_string()),
             Self::MemoryBytes(n) => (named("memory.limit_in_bytes", "memory.max"), n.to_string()),

@@ -20,6 +20,8 @@ pub(super) struct Cpuset {
     root: PathBuf,
     version: Option<Version>,
     memory_nodes: String,
+    /// Revocable containers run on all cores, including those that others own.
+    all_cores: Cores,
     cores: Pool,
 }
 
@@ -97,7 +99,8 @@ impl Isolate for Cpuset {
         let cpus = said("cpus")?;
         let memory_nodes = said("mems")?;
         self.memory_nodes = memory_nodes.trim().to_owned();
-        self.cores.free = parse(&cpus);
+        self.all_cores = parse(&cpus);
+        self.cores.free.clone_from(&self.all_cores);
         if self.cores.free.is_empty() {
             return Err(format!("{cpus:?} names no cores"));
         }
@@ -109,7 +112,11 @@ impl Isolate for Cpuset {
 
     fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
         let had = self.cores.free.len();
-        let cores = self.cores.take(&launch.name, launch.cpus_milli)?;
+        let cores = if launch.is_revocable() {
+            self.all_cores.clone()
+        } else {
+            self.cores.take(&launch.name, launch.cpus_milli)?
+        };
         if self.cores.free.len() != had {
             self.move_sharing();
         }

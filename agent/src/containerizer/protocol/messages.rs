@@ -172,6 +172,13 @@ pub(in super::super) struct Launch {
     pub(in super::super) rootless: Option<Box<Rootless>>,
 }
 
+impl Launch {
+    /// Whether the container runs on revocable cpus.
+    pub(in super::super) fn is_revocable(&self) -> bool {
+        self.confinement.as_ref().is_some_and(|c| c.revocable)
+    }
+}
+
 /// What a container has in a user namespace.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(in super::super) struct Rootless {
@@ -272,6 +279,8 @@ pub(in super::super) struct Resize {
     pub(in super::super) cpus_milli: u64,
     #[prost(uint64, tag = "3")]
     pub(in super::super) memory_bytes: u64,
+    #[prost(bool, tag = "50")]
+    pub(in super::super) revocable: bool,
 }
 
 /// Who a task runs as.

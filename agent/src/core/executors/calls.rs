@@ -203,12 +203,20 @@ impl Core {
             )));
         }
         let (stream, pid) = (custom.stream, custom.pid());
+        let evicted = custom
+            .fate
+            .as_ref()
+            .is_some_and(|fate| fate.reason == Reason::ContainerPreempted);
         let task_key = (key.0.clone(), id.clone());
         let task = self.tasks.get_mut(&task_key).filter(|_| has);
         if let Some(task) = task {
             let address = &self.settings.address.0;
-            let status = task.complete(now, status, (pid, address), &mut self.random);
+            let mut status = task.complete(now, status, (pid, address), &mut self.random);
             let state = status.state();
+            if evicted && state == TaskState::TaskKilled {
+                // The executor does not know why it was shut down.
+                status.set_reason(Reason::ContainerPreempted);
+            }
             match task.take_update(status) {
                 Taken::News if is_terminal(state) => {
                     self.counts.add(state);

@@ -144,6 +144,7 @@ impl Why {
             Self::Unhealthy => WireWhy::Unhealthy,
             Self::Group => WireWhy::Group,
             Self::ExecutorShutdown => WireWhy::ExecutorShutdown,
+            Self::Evicted => WireWhy::Evicted,
         }
     }
 
@@ -155,6 +156,7 @@ impl Why {
             WireWhy::Unhealthy => Self::Unhealthy,
             WireWhy::Group => Self::Group,
             WireWhy::ExecutorShutdown => Self::ExecutorShutdown,
+            WireWhy::Evicted => Self::Evicted,
         }
     }
 }

@@ -5,6 +5,7 @@ use allotment_proto::allot;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
 
+use super::super::oversubscription::EVICTED;
 use super::super::{Confinement, OutOfMemory, Outcome};
 use super::Why;
 
@@ -78,6 +79,11 @@ impl Verdict {
                 TaskState::TaskKilled,
                 Some(Reason::TaskHealthCheckStatusUpdated),
                 "Killed because its health check failed too often".to_owned(),
+            ),
+            (Some((Why::Evicted, _)), _) => verdict(
+                TaskState::TaskKilled,
+                Some(Reason::ContainerPreempted),
+                EVICTED.to_owned(),
             ),
             (Some((Why::Group, _)), _) => verdict(
                 TaskState::TaskKilled,

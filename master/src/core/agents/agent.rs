@@ -15,6 +15,7 @@ use super::super::offers::inverse::Answer;
 use super::super::operator::maintenance::MaintenanceState;
 use super::super::registry::{AgentRecord, Record};
 use super::executors::{Executor, ExecutorKey};
+use super::revocable::Revocable;
 
 /// An agent's life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +40,7 @@ pub(in super::super) struct Agent {
     pub(in super::super) wire_url: Option<mesos::Url>,
     pub(in super::super) version: String,
     pub(in super::super) total: Resources,
+    pub(super) revocable: Revocable,
     pub(in super::super) state: AgentState,
     pub(in super::super) tasks: BTreeSet<(FrameworkId, TaskId)>,
     /// Those that tasks share.
@@ -76,6 +78,7 @@ impl Agent {
             version: String::new(),
             info,
             total,
+            revocable: Revocable::default(),
             state,
             tasks: BTreeSet::new(),
             executors: BTreeMap::new(),
@@ -109,7 +112,7 @@ impl Agent {
 
     /// What nobody holds; shared volumes are always here.
     pub(in super::super) fn free(&self) -> Resources {
-        let mut free = self.total.clone();
+        let mut free = self.capacity();
         free.subtract(&self.allocated.unshared());
         free.subtract(&self.offered.unshared());
         free

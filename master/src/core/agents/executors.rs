@@ -183,6 +183,7 @@ impl Core {
             self.allocator
                 .recover(now, agent_id, &grant, Recovery::Ended);
             self.offers.want_round();
+            self.trim_revocable(agent_id);
         }
         true
     }

@@ -121,6 +121,9 @@ impl Core {
         self.release_executors(id);
         self.rescind_inverse_offers_of_agent(id);
         self.allocator.remove_agent(id);
+        if let Some(agent) = self.agents.get_mut(id) {
+            agent.reset_revocable();
+        }
         self.announce_lost(id);
     }
 

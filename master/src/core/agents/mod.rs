@@ -4,6 +4,7 @@
 //!   checked; `reconcile`: squared with what is believed of it.
 //! - `liveness`, `answers`, `gone`: whether it is there.
 //! - `executors`: what it runs for tasks that share one.
+//! - `revocable`: the unused CPU that it oversubscribes.
 
 pub(super) mod agent;
 mod answers;
@@ -13,3 +14,4 @@ pub(super) mod liveness;
 mod reconcile;
 pub(super) mod register;
 mod registration;
+mod revocable;

@@ -227,7 +227,7 @@ impl Core {
         let mut free = kept.clone();
         for reported in registration.tasks.values() {
             if !convert::is_terminal(reported.state) {
-                if !free.contains(&reported.resources) {
+                if !free.contains(&reported.resources.without_revocable_cpus()) {
                     return None;
                 }
                 free.subtract(&reported.resources.unshared());
@@ -334,7 +334,8 @@ impl Core {
             .chain(agent.executors.values().map(|e| e.grant.clone()))
             .filter(|grant| !grant.resources.is_empty())
             .collect();
-        let total = agent.total.clone();
+        agent.reset_revocable();
+        let total = agent.capacity();
         let spec = AgentSpec {
             total,
             used,

@@ -149,7 +149,8 @@ fn checked_tasks(
             .map_err(|e| format!("the agent reports task {task} with bad resources: {e}"))?
             .naming_volumes_of(total);
         if !convert::is_terminal(state) {
-            if !free.contains(&resources) {
+            // Oversubscribed cores are not part of the total.
+            if !free.contains(&resources.without_revocable_cpus()) {
                 return Err(format!(
                     "the agent reports tasks that do not fit into it: task {task} holds \
                      {resources}, but beside the others only {free} of {total} is left"
@@ -203,7 +204,7 @@ fn checked_executors(
         let resources = convert::resources_from_wire(&info.resources)
             .map_err(|e| format!("the agent reports executor {id} with bad resources: {e}"))?
             .naming_volumes_of(total);
-        if !free.contains(&resources) {
+        if !free.contains(&resources.without_revocable_cpus()) {
             return Err(format!(
                 "the agent reports executors that do not fit into it: executor {id} holds \
                  {resources}, but beside the others only {free} of {total} is left"

@@ -176,6 +176,10 @@ impl Core {
                 self.allocator
                     .recover(now, agent, &released, Recovery::Ended);
                 self.offers.want_round();
+                if released.resources.has_revocable_cpus() {
+                    let agent = agent.clone();
+                    self.trim_revocable(&agent);
+                }
             }
         }
     }

@@ -1,0 +1,48 @@
+//! Samples the CPU use of containers on an agent that oversubscribes.
+
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::StartError;
+use super::query::Query;
+use crate::clock;
+use crate::config::Isolator;
+use crate::containerizer::sample_cpu;
+use crate::core::Input;
+
+/// `/proc` counts in steps of 10 ms, so this resolves a hundredth of a core.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Without CPU cgroups, revocable tasks would compete with the owners as equals. `SCHED_IDLE` is no
+/// substitute: every task is a session, and the kernel's autogroups weigh sessions equally.
+pub(super) fn require_cpu_isolator(
+    found: &[(Isolator, Result<String, String>)],
+) -> Result<(), StartError> {
+    let reason = match found.iter().find(|(i, _)| *i == Isolator::CgroupsCpu) {
+        Some((_, Ok(_))) => return Ok(()),
+        Some((_, Err(reason))) => reason.clone(),
+        None => "--isolation does not include it".to_owned(),
+    };
+    Err(StartError::Oversubscription { reason })
+}
+
+/// Runs until the agent's loop has stopped.
+pub(super) async fn run(queries: mpsc::Sender<Query>, inputs: mpsc::Sender<Input>) {
+    while let Some(input) = sample(&queries).await
+        && inputs.send(input).await.is_ok()
+    {
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+async fn sample(queries: &mpsc::Sender<Query>) -> Option<Input> {
+    let (reply, targets) = oneshot::channel();
+    queries.send(Query::CpuTargets(reply)).await.ok()?;
+    let targets = targets.await.ok()?;
+    let sampling = tokio::task::spawn_blocking(move || Input::CpuSampled {
+        at: clock::now(),
+        samples: targets.into_iter().filter_map(sample_cpu).collect(),
+    });
+    sampling.await.ok()
+}

@@ -1,0 +1,140 @@
+//! Oversubscription with real processes and cgroups.
+
+use std::time::Duration;
+
+use allotment_framework_sdk::api::TaskState;
+use allotment_framework_sdk::{Capability, Task};
+use allotment_proto::mesos::task_status::Reason;
+use allotment_types::{Fixed, Resources};
+
+use crate::common::{Cluster, Process, allot, eventually, folder, text};
+use crate::framework::{Framework, task};
+
+/// An agent whose tasks outlive it, until this is dropped.
+struct Agent(Process);
+
+impl Agent {
+    fn spawn(cluster: &Cluster) -> Process {
+        let work_dir = cluster.folder.path().join("agent");
+        let mut process = Process::start(&[
+            "agent",
+            "--port=0",
+            "--master",
+            &cluster.url,
+            "--work-dir",
+            text(&work_dir),
+            "--resources=cpus:1;mem:256",
+            "--oversubscribe",
+            "--evict-starved-after=2s",
+        ]);
+        process.ready("agent");
+        process
+    }
+
+    fn restart(&mut self, cluster: &Cluster) {
+        self.0.signal("KILL");
+        self.0.wait();
+        self.0 = Self::spawn(cluster);
+    }
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        self.0.signal("USR1");
+        self.0.wait();
+    }
+}
+
+/// Declines offers until one fits, and waits for the task to run.
+fn launch(framework: &mut Framework, task: &Task) {
+    let refuse_for = Duration::from_millis(200);
+    let offer = eventually("an offer fits", || {
+        let offer = framework.offer();
+        if offer.resources.contains(&task.resources) {
+            return Some(offer);
+        }
+        framework.accept(&offer, Vec::new(), Duration::ZERO);
+        None
+    });
+    framework.accept(&offer, vec![task.clone()], refuse_for);
+    framework.update(task.id.as_str(), TaskState::TaskRunning);
+}
+
+#[test]
+fn a_revocable_task_survives_restarts_and_is_evicted_when_the_owner_needs_its_core() {
+    if !nix::unistd::geteuid().is_root() {
+        eprintln!("skipped: cgroups require root");
+        return;
+    }
+    let mut cluster = Cluster::start(&[]);
+    let mut agent = Agent(Agent::spawn(&cluster));
+    let mut framework = Framework::subscribe_with(&cluster.url, "test", |config| {
+        config.capabilities.insert(Capability::Revocable);
+    });
+    // Both tasks sleep until the file exists, and then compete for one core.
+    let trigger = cluster.folder.path().join("trigger");
+    let script = format!(
+        "until [ -e {} ]; do sleep 1; done; exec taskset -c {} sh -c 'while :; do :; done'",
+        text(&trigger),
+        nix::sched::sched_getcpu().unwrap()
+    );
+    launch(&mut framework, &task("owner", "cpus:1;mem:32", &script));
+    // At ordinary priority it would get a third of the core, and would not count as starved.
+    let mut guest = task("guest", "mem:32", &script);
+    let half = Fixed::from_thousandths(500);
+    guest.resources.add(&Resources::from_revocable_cpus(half));
+    launch(&mut framework, &guest);
+
+    cluster.master.take().unwrap().kill_9();
+    agent.restart(&cluster);
+    cluster.start_master();
+    let running = || {
+        let tasks = cluster.list("task").into_iter();
+        let running = tasks.filter(|task| task["state"] == "TASK_RUNNING");
+        running.map(|task| task["id"].clone()).collect::<Vec<_>>()
+    };
+    eventually("both tasks are recovered", || {
+        (running().len() == 2).then_some(())
+    });
+    let offered = eventually("the rest is offered again", || {
+        Some(framework.offer().resources.revocable_cpus()).filter(|cpus| !cpus.is_zero())
+    });
+    assert!(offered <= half, "{offered}");
+
+    std::fs::write(trigger, "").unwrap();
+    let update = framework.update("guest", TaskState::TaskKilled);
+    assert_eq!(update.reason, Some(Reason::ContainerPreempted));
+    assert_eq!(running(), ["owner"]);
+}
+
+#[test]
+fn unusable_oversubscription_flags_are_rejected_with_the_fix() {
+    let work_dir = folder();
+    let cluster = Cluster::start(&[]);
+    for (flags, expected) in [
+        (
+            ["--oversubscribe", "--isolation=none"],
+            "requires the cgroups/cpu isolator",
+        ),
+        (
+            ["--oversubscribe", "--evict-starved-after=0s"],
+            "such as 30s",
+        ),
+        (
+            ["--isolation=none", "--evict-starved-after=5s"],
+            "--oversubscribe",
+        ),
+    ] {
+        let agent = [
+            "agent",
+            "--port=0",
+            "--master",
+            &cluster.url,
+            "--work-dir",
+            text(work_dir.path()),
+        ];
+        let ended = allot(&[&agent[..], &flags].concat());
+        assert_ne!(ended.code, 0, "{flags:?}");
+        assert!(ended.stderr.contains(expected), "{}", ended.stderr);
+    }
+}

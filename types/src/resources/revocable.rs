@@ -1,0 +1,32 @@
+//! Revocable `cpus`, the one resource that agents oversubscribe.
+
+use super::{Fixed, Lot, Name, Resources, Value};
+
+fn is_revocable_cpu(name: &Name, lot: &Lot) -> bool {
+    lot.is_revocable() && *name == Name::CPUS
+}
+
+impl Resources {
+    /// This many revocable cores and nothing else.
+    pub fn from_revocable_cpus(cpus: Fixed) -> Self {
+        let lot = Lot::PLAIN.with(|lot| lot.revocable = true);
+        Self::EMPTY.with(Name::CPUS, lot, Value::Scalar(cpus))
+    }
+
+    /// The number of revocable cores.
+    pub fn revocable_cpus(&self) -> Fixed {
+        self.filter(is_revocable_cpu).cpus()
+    }
+
+    /// Whether any core is revocable.
+    pub fn has_revocable_cpus(&self) -> bool {
+        self.iter()
+            .any(|(name, lot, _)| is_revocable_cpu(name, lot))
+    }
+
+    /// Everything except revocable cores.
+    #[must_use]
+    pub fn without_revocable_cpus(&self) -> Self {
+        self.filter(|name, lot| !is_revocable_cpu(name, lot))
+    }
+}
