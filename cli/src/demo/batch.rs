@@ -101,7 +101,7 @@ async fn submit(story: &mut Story, file: &str, what: &'static str) -> anyhow::Re
 }
 
 /// The number after "cluster" in `50 job(s) submitted to cluster 1.`
-fn cluster_of(printed: &str) -> Option<u32> {
+pub(super) fn cluster_of(printed: &str) -> Option<u32> {
     let (_, rest) = printed.rsplit_once("cluster ")?;
     let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
     digits.parse().ok()

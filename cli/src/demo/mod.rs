@@ -4,12 +4,14 @@
 //! - [`story`]: the cluster's events, told while something is awaited.
 //! - [`service`] and [`batch`]: the two halves of the job, each with its checks; [`image`]: the first
 //!   one again, from a container image.
+//! - [`full_cluster`]: a service starts although jobs fill the cluster.
 //! - [`files`]: the examples that are submitted, shipped inside the binary.
 //!
 //! It uses what users use: `allot app add`, `allot job submit` and the public APIs.
 
 mod batch;
 mod files;
+mod full_cluster;
 mod image;
 mod screen;
 mod service;
@@ -147,6 +149,7 @@ async fn show(
     service::tell(&mut story).await?;
     image::tell(&mut story).await?;
     batch::tell(&mut story).await?;
+    full_cluster::tell(&mut story).await;
     let held = verdict(&mut story);
     if exit {
         return Ok(if held {

@@ -14,6 +14,7 @@ fn the_demo_checks_its_own_answers_and_leaves_nothing_behind() {
         "offer-accepted",
         "answers 200",
         "the merged count equals the direct one",
+        "jobs still wait",
     ] {
         assert!(told.contains(part), "no {part:?} in {told}");
     }

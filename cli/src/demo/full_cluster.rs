@@ -1,0 +1,108 @@
+//! A service arrives on a cluster that is full of short jobs, and starts while jobs still wait.
+//!
+//! The jobs only sleep and the demo's agents have fixed sizes, so the machine's size is irrelevant.
+
+use allotment_proto::allot::{AgentView, ListAgentsRequest, ListJobsRequest};
+use anyhow::{Context as _, ensure};
+
+use super::batch::cluster_of;
+use super::service;
+use super::story::{Story, pause};
+use crate::job::Batch;
+use crate::view;
+
+const JOB_CPUS: f64 = 0.5;
+/// More than one job frees, so the master has to collect cores for the service.
+const SERVICE_CPUS: f64 = 1.0;
+/// The number of jobs of each run time. The queue outlasts every timeout of the demo.
+const JOBS_EACH: usize = 400;
+
+/// Fills the cluster, starts the service, checks the queue and removes the jobs.
+pub(crate) async fn tell(story: &mut Story) {
+    story
+        .screen
+        .section("A full cluster: a service arrives behind a long queue of jobs");
+    story.tells_tasks = false;
+    if let Err(error) = run(story).await {
+        story.screen.check(Err(format!("{error:#}")));
+    }
+    story.tells_tasks = true;
+}
+
+async fn run(story: &mut Story) -> anyhow::Result<()> {
+    write_files(story)?;
+    let printed = story.command(&["job", "submit", "backlog.sub"]).await?;
+    let cluster = cluster_of(&printed)
+        .with_context(|| format!("no cluster number in the output {printed:?}"))?;
+    let outcome = start_service(story).await;
+    story.command(&["job", "rm", &cluster.to_string()]).await?;
+    outcome
+}
+
+async fn start_service(story: &mut Story) -> anyhow::Result<()> {
+    let mut operator = story.ctx.operator().await?;
+    let filling = async {
+        loop {
+            let listed = operator.list_agents(ListAgentsRequest {}).await?;
+            if listed.get_ref().agents.iter().all(is_full) {
+                return Ok(());
+            }
+            pause().await;
+        }
+    };
+    story.until("the jobs to fill the cluster", filling).await?;
+    let waiting = count_waiting(story).await?;
+    story.screen.check(Ok(format!(
+        "no agent has room for another job, and {waiting} jobs wait"
+    )));
+    let n_instances = story.instances.len();
+    service::serves(story, "api", 1).await?;
+    ensure!(
+        story.instances.len() > n_instances,
+        "the service did not start on the full cluster"
+    );
+    let waiting = count_waiting(story).await?;
+    ensure!(waiting > 0, "the service started only after the last job");
+    story.screen.check(Ok(format!(
+        "the service started without preemption while {waiting} jobs still wait"
+    )));
+    Ok(())
+}
+
+fn is_full(agent: &AgentView) -> bool {
+    view::scalar(&agent.total, "cpus") - view::scalar(&agent.allocated, "cpus") < JOB_CPUS
+}
+
+async fn count_waiting(story: &Story) -> anyhow::Result<usize> {
+    let request = ListJobsRequest {
+        states: vec!["idle".to_owned()],
+        ..Default::default()
+    };
+    let mut batch = Batch::connect(&story.ctx).await?;
+    Ok(batch.client.list_jobs(request).await?.get_ref().jobs.len())
+}
+
+fn write_files(story: &Story) -> anyhow::Result<()> {
+    let jobs = format!(
+        "executable = /bin/sleep\n\
+         transfer_executable = false\n\
+         arguments = $(seconds)\n\
+         batch_name = backlog\n\
+         request_cpus = {JOB_CPUS}\n\
+         request_memory = 32 MB\n\
+         queue seconds in ({})\n",
+        ["2 3"; JOBS_EACH].join(" ")
+    );
+    let app = serde_json::json!({
+        "id": "/api",
+        "cmd": "mkdir site && echo ok > site/index.html && exec allot serve --port $PORT0 --dir site",
+        "cpus": SERVICE_CPUS,
+        "mem": 32,
+        "portDefinitions": [{"port": 0, "name": "http"}],
+    });
+    for (name, text) in [("backlog.sub", jobs), ("api.json", format!("{app:#}"))] {
+        let path = story.folder().join(name);
+        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    Ok(())
+}
