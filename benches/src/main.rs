@@ -11,17 +11,19 @@
 //! - [`fairness`]: who gets what over hours, simulated.
 //! - [`masters`]: three masters, with thousands of simulated agents.
 //! - [`queue`]: the batch queue at size.
+//! - [`contention`]: backfill, a full cluster and oversubscription.
 //! - `faults` of the library: a cluster under load while everything fails that can.
 //! - [`app`], [`run`], [`images`], [`jobs`], [`idle`], [`sharing`], [`simulated`]: one benchmark each.
 //!
 //! Build first (`cargo build --release`), then `cargo run --release -p allotment-benches -- all`,
-//! or one of them by name. Only the simulated one is random, and states its seed.
+//! or one of them by name. Those that are random state their seed.
 
 #![expect(clippy::print_stdout, reason = "a benchmark's output is its purpose")]
 
 mod allocator;
 mod app;
 mod cluster;
+mod contention;
 mod cpu;
 mod fairness;
 mod idle;
@@ -83,6 +85,15 @@ enum What {
     Idle(idle::Args),
     /// Two elastic frameworks on one shared cluster against a static half-half split
     Sharing(sharing::Args),
+    /// Replay a trace of mixed-width jobs beside Slurm with backfill; needs root
+    Backfill(contention::backfill::Args),
+    /// Measure the waits of a wide job, an app and `allot run` on a cluster full of 1-core jobs
+    FullCluster(contention::full_cluster::Args),
+    /// Measure a service's latency alone and beside revocable jobs; needs root
+    Oversubscription(contention::oversubscription::Args),
+    /// The programs that `oversubscription` runs as tasks
+    #[command(subcommand, hide = true)]
+    ServiceTask(contention::service::Program),
     /// Apache Spark from its wheel: how soon executors come and go, beside Spark standalone
     Spark(spark::Args),
     /// Services, batch and Apache Spark on one shared cluster against three fixed parts
@@ -104,6 +115,9 @@ fn main() -> anyhow::Result<()> {
     }
     if let What::Fairness(args) = &cli.what {
         return fairness::measure(args);
+    }
+    if let What::ServiceTask(program) = &cli.what {
+        return contention::service::run(program);
     }
     let allot = cli.allot.canonicalize().map_err(|e| {
         anyhow::anyhow!(
@@ -133,6 +147,10 @@ fn main() -> anyhow::Result<()> {
         What::Queue(args) => queue::measure(&allot, &args),
         What::Idle(args) => idle::measure(&allot, &args),
         What::Sharing(args) => sharing::measure(&allot, &args),
+        What::Backfill(args) => contention::backfill::measure(&allot, &args),
+        What::FullCluster(args) => contention::full_cluster::measure(&allot, &args),
+        What::Oversubscription(args) => contention::oversubscription::measure(&allot, &args),
+        What::ServiceTask(program) => contention::service::run(&program),
         What::Spark(args) => spark::measure(&allot, &args),
         What::Tenants(args) => spark::tenants::measure(&allot, &args),
         What::Simulated(args) => simulated::measure(&args),

@@ -11,7 +11,7 @@ pub(crate) struct Panel {
 }
 
 /// Told apart by lightness too, for those who do not see the colours.
-const COLOURS: [&str; 3] = ["#1b6ca8", "#f2a541", "#3d2645"];
+const COLOURS: [&str; 4] = ["#1b6ca8", "#f2a541", "#3d2645", "#b5dfc4"];
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 180.0;
 const LEFT: f64 = 50.0;
@@ -67,7 +67,7 @@ fn draw(out: &mut String, panel: &Panel, top: f64, slots: f64, end: f64) {
             "<polygon points=\"{}\" fill=\"{colour}\"/>",
             points.trim_end()
         );
-        let left = LEFT + WIDTH - 260.0 + f64::from(n) * 90.0;
+        let left = LEFT + WIDTH + 10.0 - (panel.series.len() as f64 - f64::from(n)) * 90.0;
         let _ = writeln!(
             out,
             "<rect x=\"{left}\" y=\"{}\" width=\"10\" height=\"10\" fill=\"{colour}\"/>",
