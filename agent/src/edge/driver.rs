@@ -215,7 +215,6 @@ impl Driver {
                 let order = Order::Resize(Resize {
                     container,
                     cpus_milli: resources.cpus().thousandths(),
-                    revocable: resources.has_revocable_cpus(),
                     memory_bytes,
                     disk_limit_bytes,
                 });

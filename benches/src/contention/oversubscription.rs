@@ -105,8 +105,7 @@ fn count_revocable(cluster: &Local) -> anyhow::Result<usize> {
 }
 
 impl Phase {
-    /// The load generator is a task too. Outside the agent's cgroup it would itself wait behind
-    /// revocable jobs, which a client on another machine does not.
+    /// Runs the load generator as an ordinary task.
     fn measure(cluster: &Local, port: u16, cores: usize, seconds: u16) -> anyhow::Result<Self> {
         let cpus = CLIENT_CPUS.to_string();
         let mut command = cluster.command(&["run", "--cpus", &cpus, "--mem=256", "--"])?;

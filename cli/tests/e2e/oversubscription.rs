@@ -1,5 +1,6 @@
 //! Oversubscription with real processes and cgroups.
 
+use std::fs::File;
 use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
@@ -14,7 +15,7 @@ use crate::framework::{Framework, task};
 struct Agent(Process);
 
 impl Agent {
-    fn spawn(cluster: &Cluster) -> Process {
+    fn spawn(cluster: &Cluster, evict_after: &str) -> Process {
         let work_dir = cluster.folder.path().join("agent");
         let mut process = Process::start(&[
             "agent",
@@ -25,16 +26,17 @@ impl Agent {
             text(&work_dir),
             "--resources=cpus:1;mem:256",
             "--oversubscribe",
-            "--evict-starved-after=2s",
+            "--evict-starved-after",
+            evict_after,
         ]);
         process.ready("agent");
         process
     }
 
-    fn restart(&mut self, cluster: &Cluster) {
+    fn restart(&mut self, cluster: &Cluster, evict_after: &str) {
         self.0.signal("KILL");
         self.0.wait();
-        self.0 = Self::spawn(cluster);
+        self.0 = Self::spawn(cluster, evict_after);
     }
 }
 
@@ -47,13 +49,14 @@ impl Drop for Agent {
 
 /// Declines offers until one fits, and waits for the task to run.
 fn launch(framework: &mut Framework, task: &Task) {
-    let refuse_for = Duration::from_millis(200);
+    // Without a filter, memory and revocable cores could keep arriving in separate offers.
+    let refuse_for = Duration::from_secs(5);
     let offer = eventually("an offer fits", || {
         let offer = framework.offer();
         if offer.resources.contains(&task.resources) {
             return Some(offer);
         }
-        framework.accept(&offer, Vec::new(), Duration::ZERO);
+        framework.accept(&offer, Vec::new(), refuse_for);
         None
     });
     framework.accept(&offer, vec![task.clone()], refuse_for);
@@ -67,14 +70,16 @@ fn a_revocable_task_survives_restarts_and_is_evicted_when_the_owner_needs_its_co
         return;
     }
     let mut cluster = Cluster::start(&[]);
-    let mut agent = Agent(Agent::spawn(&cluster));
+    // Other tests can starve the revocable task while it starts.
+    let mut agent = Agent(Agent::spawn(&cluster, "1h"));
     let mut framework = Framework::subscribe_with(&cluster.url, "test", |config| {
         config.capabilities.insert(Capability::Revocable);
     });
-    // Both tasks sleep until the file exists, and then compete for one core.
+    // Both tasks block on a pipe, and then compete for one core.
     let trigger = cluster.folder.path().join("trigger");
+    nix::unistd::mkfifo(&trigger, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let script = format!(
-        "until [ -e {} ]; do sleep 1; done; exec taskset -c {} sh -c 'while :; do :; done'",
+        ": > {0}.$MESOS_TASK_ID; : < {0}; exec taskset -c {1} sh -c 'while :; do :; done'",
         text(&trigger),
         nix::sched::sched_getcpu().unwrap()
     );
@@ -84,9 +89,12 @@ fn a_revocable_task_survives_restarts_and_is_evicted_when_the_owner_needs_its_co
     let half = Fixed::from_thousandths(500);
     guest.resources.add(&Resources::from_revocable_cpus(half));
     launch(&mut framework, &guest);
+    eventually("the revocable task blocks", || {
+        trigger.with_extension("guest").exists().then_some(())
+    });
 
     cluster.master.take().unwrap().kill_9();
-    agent.restart(&cluster);
+    agent.restart(&cluster, "3s");
     cluster.start_master();
     let running = || {
         let tasks = cluster.list("task").into_iter();
@@ -101,7 +109,11 @@ fn a_revocable_task_survives_restarts_and_is_evicted_when_the_owner_needs_its_co
     });
     assert!(offered <= half, "{offered}");
 
-    std::fs::write(trigger, "").unwrap();
+    let _open = File::options()
+        .read(true)
+        .write(true)
+        .open(trigger)
+        .unwrap();
     let update = framework.update("guest", TaskState::TaskKilled);
     assert_eq!(update.reason, Some(Reason::ContainerPreempted));
     assert_eq!(running(), ["owner"]);

@@ -2,6 +2,7 @@
 //!
 //! Groups lie at `<hierarchy>/allotment/<agent>/<container>`; nothing outside `allotment/<agent>`
 //! is ever touched, except that v2 wants controllers switched on along the way.
+//! In the hierarchy of the cpu controller, revocable containers use [`REVOCABLE`] instead.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -24,6 +25,9 @@ use super::{Version, memory};
 
 /// The group of ours in every hierarchy.
 const OURS: &str = "allotment";
+/// The idle-priority sibling of [`OURS`]. Inside `OURS`, revocable containers would use up its share
+/// of the machine, and ordinary containers would then wait behind processes outside of it.
+const REVOCABLE: &str = "allotment-revocable";
 
 /// One mounted hierarchy and which of our controllers it carries.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +46,8 @@ pub(super) struct Cgroups {
     /// Every group of this agent that an earlier run left, in hierarchies that are not used any
     /// more too: its containers may still be there.
     earlier: Vec<(Version, PathBuf)>,
+    /// This agent's group below [`REVOCABLE`], once a container has needed it.
+    idle_root: Option<PathBuf>,
     spares: Spares,
 }
 
@@ -82,6 +88,7 @@ impl Cgroups {
             agent: String::new(),
             hierarchies: Vec::new(),
             earlier: Vec::new(),
+            idle_root: None,
             spares: Spares::default(),
         }
     }
@@ -91,14 +98,16 @@ impl Cgroups {
         let v1 = hierarchy::of_v1().into_iter();
         let mounts = v1.map(|(mount, _)| (Version::V1, mount));
         let mounts = mounts.chain(unified().map(|mount| (Version::V2, mount)));
-        let earlier = mounts.filter_map(|(version, mount)| {
-            let group = mount.join(OURS).join(agent);
-            group.is_dir().then_some((version, group))
-        });
+        let earlier = mounts
+            .flat_map(|(version, mount)| {
+                [OURS, REVOCABLE].map(|top| (version, mount.join(top).join(agent)))
+            })
+            .filter(|(_, group)| group.is_dir());
         Self {
             agent: agent.to_owned(),
             hierarchies: Vec::new(),
             earlier: earlier.collect(),
+            idle_root: None,
             spares: Spares::default(),
         }
     }
@@ -200,8 +209,12 @@ impl Cgroups {
         if self.hierarchies.is_empty() {
             return Ok(None);
         }
-        let out_of_reach = spares::are_out_of_reach(spec);
-        if out_of_reach && let Some(group) = self.spares.take(container, &spec.settings) {
+        if spec.idle_priority && self.idle_root.is_none() {
+            let cpu = self.hierarchies.iter().find(|h| h.has_cpu());
+            self.idle_root = cpu.map(|h| h.prepare_idle(&self.agent)).transpose()?;
+        }
+        let reusable = spares::are_out_of_reach(spec) && !spec.idle_priority;
+        if reusable && let Some(group) = self.spares.take(container, &spec.settings) {
             return Ok(Some(group));
         }
         let may_keep = |h: &Hierarchy| spares::may_keep(h.version, &spec.settings);
@@ -210,10 +223,13 @@ impl Cgroups {
             memory: None,
             limit_bytes: spec.memory_limit_bytes.unwrap_or(0),
             settings: spec.settings.clone(),
-            may_keep: out_of_reach && self.hierarchies.iter().all(may_keep),
+            may_keep: reusable && self.hierarchies.iter().all(may_keep),
         };
         for hierarchy in &self.hierarchies {
-            let path = hierarchy.root.join(container);
+            let path = match &self.idle_root {
+                Some(root) if spec.idle_priority && hierarchy.has_cpu() => root.join(container),
+                _ => hierarchy.root.join(container),
+            };
             let made = fs::create_dir(&path)
                 .map_err(|error| format!("cannot make the cgroup {}: {error}", path.display()));
             if let Err(clause) = made {
@@ -269,7 +285,10 @@ impl Cgroups {
     fn roots(&self) -> BTreeSet<&Path> {
         let earlier = self.earlier.iter().map(|(_, root)| root.as_path());
         let now = self.hierarchies.iter().map(|h| h.root.as_path());
-        earlier.chain(now).collect()
+        earlier
+            .chain(now)
+            .chain(self.idle_root.as_deref())
+            .collect()
     }
 
     /// Kills and removes whatever containers this agent's groups hold, but for the spared ones.
@@ -303,6 +322,34 @@ impl Cgroups {
 }
 
 impl Hierarchy {
+    fn has_cpu(&self) -> bool {
+        self.controllers.contains(&Controller::Cpu)
+    }
+
+    /// Creates the agent's group below [`REVOCABLE`], with the same controllers, and returns it.
+    fn prepare_idle(&self, agent: &str) -> Result<PathBuf, String> {
+        let mut top = self.root.clone();
+        top.pop();
+        top.set_file_name(REVOCABLE);
+        let idle = Self {
+            root: top.join(agent),
+            ..self.clone()
+        };
+        for controller in &self.controllers {
+            idle.prepare(*controller)?;
+        }
+        // Kernels without idle groups get the minimum weight.
+        let lowest = match self.version {
+            _ if top.join("cpu.idle").exists() => Setting::CpuIdle,
+            Version::V1 => Setting::CpuShares(2),
+            Version::V2 => Setting::CpuShares(1),
+        };
+        lowest
+            .apply(self.version, &top)
+            .map_err(|error| format!("cannot lower the priority of {}: {error}", top.display()))?;
+        Ok(idle.root)
+    }
+
     /// Makes this agent's group, for containers to be limited by `controller` in it.
     fn prepare(&self, controller: Controller) -> Result<(), String> {
         let made = hierarchy::make(controller, &self.root, self.version == Version::V1);

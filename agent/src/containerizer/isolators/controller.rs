@@ -83,11 +83,11 @@ impl Setting {
         }
     }
 
-    /// Not every kernel has it (swap accounting, idle groups); its absence is no failure.
+    /// Not every kernel has it (swap accounting); its absence is no failure.
     const fn is_optional(&self) -> bool {
         matches!(
             self,
-            Self::CpuIdle | Self::SwapBytes(_) | Self::MemoryRequestBytes(_) | Self::EndsTogether
+            Self::SwapBytes(_) | Self::MemoryRequestBytes(_) | Self::EndsTogether
         )
     }
 

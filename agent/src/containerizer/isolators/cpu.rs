@@ -60,27 +60,14 @@ impl Isolate for Cpu {
     }
 
     fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
-        if launch.is_revocable() {
-            spec.settings.extend(idle_priority(self.version));
-        } else {
-            spec.settings.push(share(self.version, launch.cpus_milli));
-        }
+        spec.idle_priority = launch.is_revocable();
+        spec.settings.push(share(self.version, launch.cpus_milli));
         if let Some(milli) = self.ceiling(launch) {
             let quota = (milli.saturating_mul(PERIOD_US) / 1000).max(QUOTA_MIN_US);
             spec.settings.push(Setting::CpuQuotaUs(quota));
         }
         Ok(())
     }
-}
-
-/// The minimum weight is for kernels without `cpu.idle`. It comes first, because an idle group
-/// rejects weights.
-const fn idle_priority(version: Version) -> [Setting; 2] {
-    let minimum = match version {
-        Version::V1 => 2,
-        Version::V2 => 1,
-    };
-    [Setting::CpuShares(minimum), Setting::CpuIdle]
 }
 
 fn share(version: Version, cpus_milli: u64) -> Setting {

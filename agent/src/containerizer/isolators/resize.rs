@@ -8,7 +8,6 @@ use super::Isolators;
 use super::cgroups::Group;
 use super::controller::Controller;
 use super::spec::IsolationSpec;
-use crate::core::Confinement;
 use crate::isolation::Isolator;
 
 impl Isolators {
@@ -21,10 +20,6 @@ impl Isolators {
             name: group.name(),
             cpus_milli: resize.cpus_milli,
             memory_bytes: resize.memory_bytes,
-            confinement: Some(Box::new(Confinement {
-                revocable: resize.revocable,
-                ..Default::default()
-            })),
             ..Default::default()
         };
         let mut spec = IsolationSpec::default();

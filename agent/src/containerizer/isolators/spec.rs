@@ -18,6 +18,8 @@ pub(in super::super) struct IsolationSpec {
     pub(in super::super) namespaces: CloneFlags,
     /// What is written in its cgroups, in this order within each controller.
     pub(super) settings: Vec<Setting>,
+    /// It runs only when the rest of the machine leaves a core idle.
+    pub(super) idle_priority: bool,
     /// Bytes of memory past which it ends; `None` where nothing watches.
     pub(super) memory_limit_bytes: Option<u64>,
     /// What its init mounts; `None` where it has the machine's mounts.
@@ -33,6 +35,7 @@ impl Default for IsolationSpec {
         Self {
             namespaces: CloneFlags::empty(),
             settings: Vec::new(),
+            idle_priority: false,
             memory_limit_bytes: None,
             mounts: None,
             hardening: Hardening::default(),

@@ -279,8 +279,6 @@ pub(in super::super) struct Resize {
     pub(in super::super) cpus_milli: u64,
     #[prost(uint64, tag = "3")]
     pub(in super::super) memory_bytes: u64,
-    #[prost(bool, tag = "50")]
-    pub(in super::super) revocable: bool,
 }
 
 /// Who a task runs as.

@@ -71,7 +71,6 @@ pub(crate) enum Order {
 pub(crate) struct Resize {
     pub(crate) container: ContainerId,
     pub(crate) cpus_milli: u64,
-    pub(crate) revocable: bool,
     pub(crate) memory_bytes: u64,
     /// `None`: its sandbox is not measured.
     pub(crate) disk_limit_bytes: Option<u64>,

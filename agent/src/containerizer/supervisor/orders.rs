@@ -428,7 +428,6 @@ impl Supervisor {
             id,
             cpus_milli: resize.cpus_milli,
             memory_bytes: resize.memory_bytes,
-            revocable: resize.revocable,
         };
         if container.launched {
             put_order(order::Kind::Resize(order), bytes);
