@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "mesos/v1/executor.proto",
         "mesos/v1/agent.proto",
         "allot/v1/demand.proto",
+        "allot/v1/plan.proto",
         "allot/v1/subscription.proto",
         "allot/v1/task.proto",
         "allot/v1/usage.proto",
@@ -58,6 +59,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "TokenView",
         "UsageRow",
         "UsageView",
+        "WaitingView",
         "WhyJobResponse",
         "WhyResponse",
     ];
@@ -84,6 +86,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".mesos.v1.scheduler.Call.shutdown")
         .boxed(".mesos.v1.scheduler.Call.message")
         .boxed(".mesos.v1.scheduler.Call.request")
+        .boxed(".mesos.v1.scheduler.Call.statement")
+        .boxed(".mesos.v1.scheduler.Event.plan")
         .boxed(".mesos.v1.scheduler.Call.update_framework")
         .boxed(".mesos.v1.scheduler.Event.subscribed")
         .boxed(".mesos.v1.scheduler.Event.update_operation_status")

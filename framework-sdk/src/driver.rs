@@ -27,6 +27,7 @@ use crate::config::{Config, ConfigError, master_url};
 use crate::executor_data::ExecutorData;
 use crate::extras::Extras;
 use crate::home::Home;
+use crate::plan::{Plan, SharedPlan};
 use crate::session::{Effect, Input, Session, Step};
 use crate::warning;
 use link::{Heard, Link};
@@ -70,6 +71,7 @@ pub struct Scheduler {
     framework: Arc<OnceLock<FrameworkId>>,
     home: Home,
     data: ExecutorData,
+    plan: SharedPlan,
     master_domain: watch::Receiver<Option<FaultDomain>>,
     task: JoinHandle<()>,
 }
@@ -108,6 +110,20 @@ impl Handle {
         self.calls
             .try_send((call, None))
             .map_err(|error| error.into_inner().0)
+    }
+
+    /// As [`Self::try_call`], with extras.
+    ///
+    /// # Errors
+    /// The call that found no room, and its extras.
+    pub fn try_call_with(&self, call: Call, extras: Extras) -> Result<(), Box<(Call, Extras)>> {
+        match self.calls.try_reserve() {
+            Ok(permit) => {
+                permit.send((call, (!extras.is_empty()).then(|| Box::new(extras))));
+                Ok(())
+            }
+            Err(_) => Err(Box::new((call, extras))),
+        }
     }
 }
 
@@ -162,6 +178,7 @@ impl Scheduler {
             framework: driver.framework.clone(),
             home,
             data: driver.session.executor_data(),
+            plan: driver.session.plan.clone(),
             master_domain: driver.master_domain.subscribe(),
             task: tokio::spawn(driver.run()),
         })
@@ -219,6 +236,11 @@ impl Scheduler {
         self.data.check(update)
     }
 
+    /// The master's plan for this framework's [`crate::demand`].
+    pub fn plan(&self) -> Plan {
+        self.plan.lock().clone()
+    }
+
     /// Region and zone of the master, if it has any; known from [`Event::Subscribed`] on.
     pub fn master_domain(&self) -> Option<FaultDomain> {
         self.master_domain.borrow().clone()
@@ -270,6 +292,7 @@ impl Scheduler {
             framework: _,
             home: _,
             data: _,
+            plan: _,
             master_domain: _,
         } = self;
         // The driver notices the closed queue, and flushes.
@@ -354,12 +377,10 @@ impl Driver {
     fn take_calls(&mut self, calls: &mut Vec<Said>) {
         let now = self.clock.now();
         for (call, extras) in calls.drain(..) {
-            let mut step = self.session.step(now, Input::Call(call));
-            for effect in &mut step.then {
-                if let (Effect::Send(call), Some(extras)) = (effect, &extras) {
-                    extras.add_to(call);
-                }
-            }
+            let step = match extras {
+                Some(extras) => self.session.call_with(now, call, &extras),
+                None => self.session.step(now, Input::Call(call)),
+            };
             self.perform(step);
         }
     }

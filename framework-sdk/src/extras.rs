@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use allotment_proto::{mesos, scheduler};
+use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{ExecutorId, Name, TaskId};
 
 /// What is said in addition of the tasks and executors of one call.
@@ -13,6 +13,7 @@ use allotment_types::{ExecutorId, Name, TaskId};
 pub struct Extras {
     tasks: BTreeMap<String, TaskExtras>,
     executors: BTreeMap<String, ExecutorExtras>,
+    statement: Option<Box<allot::DemandStatement>>,
 }
 
 /// What is said in addition of one task.
@@ -37,6 +38,13 @@ pub struct ExecutorExtras {
 }
 
 impl Extras {
+    pub(crate) fn stating(statement: allot::DemandStatement) -> Self {
+        Self {
+            statement: Some(Box::new(statement)),
+            ..Self::default()
+        }
+    }
+
     /// What is said of this task, to be filled in.
     pub fn task(&mut self, id: &TaskId) -> &mut TaskExtras {
         self.tasks.entry(id.to_string()).or_default()
@@ -49,11 +57,14 @@ impl Extras {
 
     /// Whether nothing is said.
     pub fn is_empty(&self) -> bool {
-        self.tasks.is_empty() && self.executors.is_empty()
+        self.tasks.is_empty() && self.executors.is_empty() && self.statement.is_none()
     }
 
     /// Writes them into the launches of a call on its way out.
     pub fn add_to(&self, call: &mut scheduler::Call) {
+        if call.request.is_some() {
+            call.statement.clone_from(&self.statement);
+        }
         for operation in call.accept.iter_mut().flat_map(|a| &mut a.operations) {
             if let Some(launch) = &mut operation.launch {
                 self.add_to_tasks(&mut launch.task_infos);

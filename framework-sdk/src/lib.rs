@@ -12,6 +12,7 @@
 //! - [`cluster`]: what agents there are and what they have free, to tell people why something waits.
 //! - [`sandbox`]: what tasks write, while they write it.
 //! - [`wants`]: which offers a framework wants.
+//! - [`demand`], [`plan`]: everything that waits, and the master's plan for it.
 //! - [`testing`]: drive a framework's core without a cluster.
 //!
 //! A first framework is explained line by line in `docs/writing-a-framework.md`.
@@ -22,11 +23,13 @@
 #![warn(missing_docs)]
 
 pub mod api;
-mod carve;
+
 mod channel;
 mod clock;
 pub mod cluster;
 pub mod config;
+pub mod default_role;
+pub mod demand;
 pub mod driver;
 pub mod election;
 pub mod executor;
@@ -36,6 +39,7 @@ mod home;
 mod launched;
 pub mod leader;
 mod offered;
+pub mod plan;
 pub mod sandbox;
 pub mod security;
 pub mod session;
@@ -50,6 +54,7 @@ pub use allotment_types as types;
 
 pub use allotment_proto::allot::{SandboxFile, SandboxSummary, TaskExit};
 pub use allotment_proto::mesos::{DiscoveryInfo, HealthCheck, TaskStatus};
+pub use allotment_types::resources::carve;
 pub use allotment_types::{
     AgentId, ExecutorId, Fixed, FrameworkId, IdError, Lot, Name, OfferId, Ranges, Resources, Role,
     TaskId, Timestamp, Value,
@@ -60,13 +65,13 @@ pub use api::{
     Update, Uri,
 };
 pub use bytes::Bytes;
-pub use carve::carve;
 pub use cluster::Cluster;
 pub use config::{Config, ConfigError};
 pub use driver::{Ended, Handle, Scheduler};
 pub use election::{Candidate, Election, LeaseError, Standing, Terms};
 pub use executor_data::ExecutorData;
 pub use extras::Extras;
+pub use plan::Plan;
 pub use sandbox::{Sandbox, SandboxEntry, SandboxError, Sandboxes, SandboxesError};
 pub use store::{Entry, Expected, Store, StoreError, StoreOp, Watch, WatchEvent};
 pub use wants::{Capability, Demand, Pending, Wants};

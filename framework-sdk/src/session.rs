@@ -32,8 +32,10 @@ use allotment_types::{Effects, FaultDomain, FrameworkId, Random, Role, Timestamp
 use crate::api::{Call, Event};
 use crate::config::{Config, ConfigError, master_url};
 use crate::executor_data::ExecutorData;
+use crate::extras::Extras;
 use crate::launched::Launched;
 use crate::offered::Offered;
+use crate::plan::{Plan, SharedPlan};
 use crate::wants::Wants;
 use acknowledged::Acknowledged;
 use connection::Link;
@@ -130,6 +132,7 @@ pub struct Session {
     /// What the framework's author should know, until somebody asks for it.
     warning: Option<String>,
     data: ExecutorData,
+    pub(crate) plan: SharedPlan,
     master_domain: Option<FaultDomain>,
     acknowledged: Acknowledged,
     launched: Launched,
@@ -169,6 +172,7 @@ impl Session {
             offers: Offered::default(),
             warning: None,
             data: ExecutorData::default(),
+            plan: SharedPlan::default(),
             master_domain: None,
             acknowledged: Acknowledged::default(),
             launched: Launched::default(),
@@ -195,6 +199,22 @@ impl Session {
     /// What executors sent beside their updates; clones show the same.
     pub fn executor_data(&self) -> ExecutorData {
         self.data.clone()
+    }
+
+    /// The master's plan for this framework's demand.
+    pub fn plan(&self) -> Plan {
+        self.plan.lock().clone()
+    }
+
+    /// As [`Self::step`] with [`Input::Call`], with extras.
+    pub fn call_with(&mut self, now: Timestamp, call: Call, extras: &Extras) -> Step {
+        let mut step = self.step(now, Input::Call(call));
+        for effect in &mut step.then {
+            if let Effect::Send(call) = effect {
+                extras.add_to(call);
+            }
+        }
+        step
     }
 
     /// Region and zone of the master that was last subscribed with, if it has any.

@@ -41,6 +41,7 @@ mod generated {
 
 pub mod convert;
 pub mod json;
+pub mod policy;
 pub mod recordio;
 pub mod session;
 pub mod usage;

@@ -4,6 +4,7 @@
 //! conservation can be tested with `==`. Reserved, persistent, revocable and shared resources
 //! are lots of their own; see [`Lot`].
 
+mod carve;
 mod fixed;
 mod lot;
 mod name;
@@ -20,6 +21,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+pub use carve::carve;
 pub use fixed::{AmountError, Fixed};
 pub use lot::{Disk, DiskSource, Lot, LotInfo, PersistentVolume, Reservation, ReservationKind};
 pub use name::Name;

@@ -303,6 +303,11 @@ impl Task {
                 ..Default::default()
             })
         });
+        let labels = info.labels.iter().flat_map(|all| &all.labels);
+        let labels: Vec<_> = labels
+            .filter(|label| allotment_proto::policy::is_policy_label(label))
+            .cloned()
+            .collect();
         allot::TaskRecord {
             framework_id: (&self.framework).into(),
             task: mesos::TaskInfo {
@@ -311,6 +316,7 @@ impl Task {
                 agent_id: info.agent_id.clone(),
                 resources: info.resources.clone(),
                 executor,
+                labels: (!labels.is_empty()).then_some(mesos::Labels { labels }),
                 ..Default::default()
             },
             state: self.state.into(),

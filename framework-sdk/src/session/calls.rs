@@ -7,7 +7,7 @@ use allotment_types::{AgentId, OfferId, Resources, Role, Timestamp};
 use super::connection::Link;
 use super::{Effect, Session};
 use crate::api::{Call, Event, Operation, Task, Update};
-use crate::carve::carve;
+use crate::carve;
 use crate::wants::Wants;
 use crate::wire;
 
@@ -67,6 +67,7 @@ impl Session {
                 let mut known = false;
                 for offer in offers {
                     known |= self.offers.remove(offer);
+                    self.plan.lock().forget(offer);
                 }
                 if !subscribed || !known {
                     let problem = if subscribed {
@@ -85,6 +86,7 @@ impl Session {
             Call::Decline { offers, .. } => {
                 for offer in offers {
                     self.offers.remove(offer);
+                    self.plan.lock().forget(offer);
                 }
             }
             Call::Revive => self.suppressed = false,

@@ -38,9 +38,18 @@ impl Session {
         }
         match kind {
             Type::Subscribed => {
-                self.on_subscribed(now, connection, event.subscribed.map(|s| *s), out)
+                self.on_subscribed(now, connection, event.subscribed.map(|s| *s), out);
+                if !subscribed {
+                    let mut fresh = crate::Plan::default();
+                    fresh.is_supported = event.plan.is_some();
+                    *self.plan.lock() = fresh;
+                    self.on_plan(event.plan, out);
+                }
             }
-            Type::Offers => self.on_offers(now, event.offers, out),
+            Type::Offers => {
+                let has_plan = self.on_plan(event.plan, out);
+                self.on_offers(now, event.offers, has_plan, out);
+            }
             Type::Rescind => match event
                 .rescind
                 .as_ref()
@@ -48,6 +57,7 @@ impl Session {
             {
                 Some(Ok(offer)) => {
                     self.offers.remove(&offer);
+                    self.plan.lock().forget(&offer);
                     out.push(Effect::Deliver(Event::Rescinded(offer)));
                 }
                 Some(Err(error)) => out.push(Effect::Refused(format!("RESCIND: {error}"))),
@@ -191,10 +201,30 @@ impl Session {
         }
     }
 
+    /// Returns whether there was an update.
+    fn on_plan(
+        &self,
+        update: Option<Box<allotment_proto::allot::PlanUpdate>>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let Some((update, framework)) = update.zip(self.framework.as_ref()) else {
+            return false;
+        };
+        out.extend(
+            self.plan
+                .lock()
+                .apply(framework, *update)
+                .into_iter()
+                .map(Effect::Refused),
+        );
+        true
+    }
+
     fn on_offers(
         &mut self,
         now: Timestamp,
         offers: Option<scheduler::event::Offers>,
+        has_plan: bool,
         out: &mut Vec<Effect>,
     ) {
         let (Some(offers), Some(framework)) = (offers, self.framework.clone()) else {
@@ -221,7 +251,7 @@ impl Session {
                 }
             }
         }
-        if !good.is_empty() {
+        if !good.is_empty() || has_plan {
             out.push(Effect::Deliver(Event::Offers(good)));
         }
     }

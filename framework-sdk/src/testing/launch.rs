@@ -4,7 +4,7 @@ use allotment_types::{AgentId, Resources, Timestamp};
 
 use super::{Harness, Launched, rules};
 use crate::api::{Call, Command, Event, Executor, Task, TaskState};
-use crate::carve::carve;
+use crate::carve;
 
 /// How tasks are launched.
 #[derive(Debug, Clone, Copy)]

@@ -7,7 +7,8 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
 use crate::{
     AgentReport, AgentSpec, Allocator, Amounts, ConvertError, Demand, FrameworkSpec, Grant, Hole,
-    Kept, Pending, Quota, Recovery, RoleReport, Round, Share, Unavailability, UnderWay, Unoffered,
+    Kept, Pending, PlanSettings, Quota, Recovery, Restrictions, RoleReport, Round, Share,
+    Unavailability, UnderWay, Unoffered,
 };
 
 /// Declares [`Around`], whose methods are those of [`Allocator`] and ask the inner module, and
@@ -104,6 +105,10 @@ around! {
     tell set_pending(framework: &FrameworkId, role: &Role, pending: Option<Vec<Pending>>);
     tell set_weight(role: &Role, weight_thousandths: u64);
     tell set_quota(role: &Role, quota: Quota);
+    tell restrict(restrictions: &Restrictions);
+    tell grant(agent: &AgentId, grant: &Grant) -> bool;
+    ask plan_settings() -> Option<PlanSettings>;
+    ask may_offer(framework: &FrameworkId, role: &Role, agent: &AgentId) -> bool;
     tell pause();
     tell resume();
     tell allocate(now: Timestamp) -> Round;

@@ -26,6 +26,7 @@ pub mod drf;
 mod engine;
 pub mod explain;
 pub mod modules;
+mod planning;
 pub mod random;
 pub mod spec;
 
@@ -42,6 +43,7 @@ pub use drf::Drf;
 pub use engine::Engine;
 pub use explain::{AgentReport, ClientReport, RoleReport, Room, Standing, Unoffered};
 pub use modules::{Make, ModuleError, Modules};
+pub use planning::{PlanSettings, Restrictions};
 pub use random::RandomSorter;
 pub use spec::*;
 
@@ -128,6 +130,27 @@ pub trait Allocator: fmt::Debug + Send {
     /// What frameworks that take offers in this role, or in one below it, say to wait.
     fn pending(&self, _role: &Role) -> Vec<Pending> {
         Vec::new()
+    }
+
+    /// The settings for the master's planner. A module that returns some must implement
+    /// [`Self::restrict`], [`Self::may_offer`] and [`Self::grant`]. With `None` the planner only
+    /// preempts, and waiting tasks reach the module through [`Self::set_pending`].
+    fn plan_settings(&self) -> Option<PlanSettings> {
+        None
+    }
+
+    /// Replaces what later rounds must leave out of their offers.
+    fn restrict(&mut self, _restrictions: &Restrictions) {}
+
+    /// Whether the framework takes offers of this agent in this role, whatever is free there.
+    fn may_offer(&self, _framework: &FrameworkId, _role: &Role, _agent: &AgentId) -> bool {
+        true
+    }
+
+    /// Allocates free resources outside of a round, regardless of restrictions, filters and quotas.
+    /// Returns false, and changes nothing, when they are not free or must not be offered.
+    fn grant(&mut self, _agent: &AgentId, _grant: &Grant) -> bool {
+        false
     }
 
     /// Shares of this role count `1 / weight` from now on; `weight` in thousandths, above 0.

@@ -84,7 +84,17 @@ impl Core {
             Type::Revive => self.on_revive(id, &call.revive.unwrap_or_default().roles)?,
             Type::Suppress => self.on_suppress(id, &call.suppress.unwrap_or_default().roles)?,
             Type::Request => {
-                self.on_request_call(id, &call.request.unwrap_or_default().requests)?;
+                if call.statement.is_none() || self.allocator.plan_settings().is_none() {
+                    self.on_request_call(
+                        id,
+                        &call.request.unwrap_or_default().requests,
+                        call.statement.is_some(),
+                    )?;
+                }
+                // demand/intake.rs
+                if let Some(statement) = call.statement {
+                    self.on_statement(id, *statement)?;
+                }
             }
             Type::Kill => self.on_kill(id, *call.kill.ok_or_else(missing)?)?,
             Type::Acknowledge => self.on_acknowledge(id, call.acknowledge.ok_or_else(missing)?)?,
@@ -163,6 +173,11 @@ impl Core {
                 let set = self.operator_set_quota(&request);
                 set.map(|quota| Reply::Quota(Box::new(quota)))
             }
+            // demand/operator.rs
+            Request::GetDemand => Ok(Reply::Demand(self.demand_view())),
+            Request::SetPreemption(request) => {
+                self.operator_set_preemption(request).map(Reply::Demand)
+            }
             // operator/maintenance.rs
             Request::SetAgent(request) => self.operator_set_agent(&request).map(agent),
             Request::SetMaintenance(request) => self.operator_set_maintenance(&request).map(agent),
@@ -212,8 +227,6 @@ impl Core {
             // operator/
             Timer::MaintenanceOver(id) => self.on_maintenance_over(&id),
             Timer::RecoveryOver => self.on_recovery_over(),
-            // offers/preemption.rs
-            Timer::Preemption => self.on_preemption_due(),
         }
     }
 }

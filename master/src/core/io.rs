@@ -134,6 +134,10 @@ pub enum Request {
     SetWeight(allot::SetWeightRequest),
     /// Set or remove the quota of a role.
     SetQuota(allot::SetQuotaRequest),
+    /// What waits, and why.
+    GetDemand,
+    /// Turn preemption on or off.
+    SetPreemption(allot::SetPreemptionRequest),
     /// Deactivate, drain or activate an agent.
     SetAgent(allot::SetAgentRequest),
     /// Plan or cancel an agent's absence.
@@ -162,6 +166,8 @@ pub enum Request {
 /// The answer to a [`Request`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
+    /// What waits, and the preemption setting.
+    Demand(allot::DemandView),
     /// To [`Request::GetCluster`].
     Cluster(allot::ClusterView),
     /// To [`Request::ListAgents`].

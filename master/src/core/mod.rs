@@ -2,6 +2,7 @@
 //!
 //! - `dispatch`: where each input goes; begin there. [`io`]: inputs and effects. `out`: what one step has decided so far. `timers`: what is due.
 //! - `agents`, `frameworks`, `offers`, `tasks`: each from its beginning to its end.
+//! - `demand`: what waits; reservation, backfill and preemption for it.
 //! - `operator`: what operators order. `views`: what they see, and why it is so.
 //! - [`registry`]: what is durable. `store`: the key-value store in it.
 //! - [`accounting`]: allocated and used resource hours.
@@ -14,6 +15,7 @@ pub mod accounting;
 mod agents;
 mod attempts;
 mod check;
+mod demand;
 mod dispatch;
 mod frameworks;
 pub mod io;
@@ -37,11 +39,11 @@ use agents::agent::{Agent, AgentState};
 use agents::gone::Gone;
 use agents::liveness;
 use agents::register::Session;
+use demand::Demand;
 use frameworks::framework::{Checked, Framework, FrameworkState};
 pub use io::{ConnId, Effect, Input, Refusal, Reply, Request, RequestId};
 use offers::Offers;
 use offers::inverse::InverseOffers;
-use offers::preemption::Preemption;
 use operator::maintenance;
 use operator::recovery::Recovery;
 use operator::shares::Shares;
@@ -112,7 +114,7 @@ pub struct Core {
     gone: Gone,
     offers: Offers,
     inverse: InverseOffers,
-    preemption: Preemption,
+    demand: Demand,
     shares: Shares,
     /// Set while nothing is offered after a restart.
     recovery: Option<Recovery>,
@@ -138,6 +140,7 @@ impl Core {
     ) -> Self {
         let mut core = Self {
             offers: Offers::new(&config),
+            demand: Demand::new(registry.preemption.as_ref(), config.preempt_after),
             config,
             started_at: now,
             allocator,
@@ -149,7 +152,7 @@ impl Core {
             agent_conns: BTreeMap::new(),
             gone: Gone::default(),
             inverse: InverseOffers::default(),
-            preemption: Preemption::default(),
+
             shares: Shares::from_registry(&registry),
             recovery: None,
             store: Store::new(registry.store, registry.store_version, now),
@@ -162,7 +165,7 @@ impl Core {
             next_agent: 0,
         };
         core.apply_shares();
-        core.watch_guarantees();
+
         let mut removed = Vec::new();
         for (id, record) in registry.frameworks {
             match record.removed_at {

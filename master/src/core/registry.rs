@@ -40,6 +40,17 @@ pub enum Record {
     /// Operators want something else of an agent.
     #[prost(message, tag = "8")]
     Maintenance(MaintenanceRecord),
+    /// An operator turned preemption on or off.
+    #[prost(message, tag = "9")]
+    Preemption(PreemptionRecord),
+}
+
+/// The preemption setting.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct PreemptionRecord {
+    /// The delay in milliseconds; absent: preemption is off.
+    #[prost(uint64, optional, tag = "1")]
+    pub after_ms: Option<u64>,
 }
 
 /// How much a role counts.
@@ -185,6 +196,8 @@ pub struct Registry {
     pub weights: BTreeMap<String, u64>,
     /// Quotas, by role.
     pub quotas: BTreeMap<String, QuotaRecord>,
+    /// The preemption setting, once an operator has changed it.
+    pub preemption: Option<PreemptionRecord>,
     /// What operators want of agents beside the usual.
     pub maintenance: BTreeMap<AgentId, MaintenanceRecord>,
 }
@@ -223,6 +236,7 @@ impl Registry {
                     self.weights.insert(weight.role, weight.thousandths);
                 }
             }
+            Record::Preemption(record) => self.preemption = Some(record),
             Record::Quota(quota) => {
                 if quota.guarantees.is_empty() && quota.limits.is_empty() {
                     self.quotas.remove(&quota.role);
@@ -281,6 +295,7 @@ impl Registry {
             store_version,
             weights,
             quotas,
+            preemption,
             maintenance,
         } = self;
         let mut records = Vec::new();
@@ -301,6 +316,7 @@ impl Registry {
         }
         let weight = |(role, thousandths)| Record::Weight(WeightRecord { role, thousandths });
         records.extend(weights.into_iter().map(weight));
+        records.extend(preemption.map(Record::Preemption));
         records.extend(quotas.into_values().map(Record::Quota));
         records.extend(maintenance.into_values().map(Record::Maintenance));
         // The latest commit may have deleted its keys; its version must not be given again.

@@ -31,8 +31,6 @@ pub(super) enum Timer {
     AgentForgotten(AgentId),
     /// An agent's planned absence is over.
     MaintenanceOver(AgentId),
-    /// Roles that lack what they are guaranteed are looked at.
-    Preemption,
     /// Agents were waited for long enough after a restart.
     RecoveryOver,
 }

@@ -247,6 +247,32 @@ impl Operator for CoreService {
         }
     }
 
+    async fn get_demand(
+        &self,
+        request: Wire<allot::GetDemandRequest>,
+    ) -> Result<Response<allot::DemandView>, Status> {
+        let call = Call::of(&request);
+        let Reply::Demand(mut view) = self.ask(Request::GetDemand).await? else {
+            return Err(mismatch());
+        };
+        view.waiting
+            .retain(|waiting| call.caller.can(Right::View, Object::Role(&waiting.role)));
+        Ok(Response::new(view))
+    }
+
+    async fn set_preemption(
+        &self,
+        request: Wire<allot::SetPreemptionRequest>,
+    ) -> Result<Response<allot::DemandView>, Status> {
+        match self
+            .ask(Request::SetPreemption(request.into_inner()))
+            .await?
+        {
+            Reply::Demand(view) => Ok(Response::new(view)),
+            _ => Err(mismatch()),
+        }
+    }
+
     async fn set_quota(
         &self,
         request: Wire<allot::SetQuotaRequest>,

@@ -27,7 +27,7 @@ pub struct Entry {
 #[derive(Clone, PartialEq, Message)]
 pub struct Boxed {
     /// Absent: written by a later version.
-    #[prost(oneof = "Record", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub record: Option<Record>,
 }
 
@@ -179,6 +179,7 @@ mod tests {
                 role: "web".to_owned(),
                 thousandths: 2500,
             }),
+            Record::Preemption(crate::core::registry::PreemptionRecord { after_ms: Some(5) }),
             Record::Quota(QuotaRecord {
                 role: "web".to_owned(),
                 guarantees: [("cpus".to_owned(), 4000)].into(),
@@ -205,13 +206,14 @@ mod tests {
             Record::Weight(_) => 6,
             Record::Quota(_) => 7,
             Record::Maintenance(_) => 8,
+            Record::Preemption(_) => 9,
         }
     }
 
     #[test]
     fn every_record_survives_the_log() {
         let tags: std::collections::BTreeSet<u32> = records().iter().map(tag).collect();
-        assert!(tags.into_iter().eq(1..=8));
+        assert!(tags.into_iter().eq(1..=9));
         let time = Timestamp::from_secs(5);
         let (epoch, sequence, at, read) = decode(encode(1, 2, time, records())).unwrap();
         assert_eq!((epoch, sequence, at), (1, 2, time));

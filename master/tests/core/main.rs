@@ -8,6 +8,7 @@
 mod accounting;
 mod agents;
 mod cluster;
+mod demand;
 mod executors;
 mod frameworks;
 mod gone;

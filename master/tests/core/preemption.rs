@@ -13,7 +13,7 @@ use crate::cluster::{Ag, Cluster, Fw, SECOND, call_of, held, launch, task};
 
 const AFTER: Duration = Duration::from_secs(60);
 
-fn guarantees(c: &mut Cluster, role: &str, cpus: f64) {
+pub(crate) fn guarantees(c: &mut Cluster, role: &str, cpus: f64) {
     let guarantee = allot::ScalarView {
         name: "cpus".to_owned(),
         value: cpus,

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use allotment_allocator::{
     AgentReport, AgentSpec, Allocator, Amounts, ConvertError, Demand, FrameworkSpec, Grant, Hole,
-    Kept, Pending, Quota, Recovery, RoleReport, Round, Share, Unavailability, UnderWay, Unoffered,
+    Kept, Pending, PlanSettings, Quota, Recovery, Restrictions, RoleReport, Round, Share,
+    Unavailability, UnderWay, Unoffered,
 };
 use allotment_master::Config;
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
@@ -167,6 +168,22 @@ impl Allocator for Watched {
         if self.bug != InjectedBug::LimitIgnored {
             self.module().set_quota(role, quota);
         }
+    }
+
+    fn plan_settings(&self) -> Option<PlanSettings> {
+        self.module().plan_settings()
+    }
+
+    fn restrict(&mut self, restrictions: &Restrictions) {
+        self.module().restrict(restrictions);
+    }
+
+    fn may_offer(&self, framework: &FrameworkId, role: &Role, agent: &AgentId) -> bool {
+        self.module().may_offer(framework, role, agent)
+    }
+
+    fn grant(&mut self, agent: &AgentId, grant: &Grant) -> bool {
+        self.about(agent).grant(agent, grant)
     }
 
     fn pause(&mut self) {

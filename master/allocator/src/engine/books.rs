@@ -56,6 +56,7 @@ pub(crate) struct Books {
     /// A round that the last call did not bring to its end.
     pub(crate) under_way: Option<Box<super::progress::Progress>>,
     pub(crate) paused: bool,
+    pub(crate) restrictions: crate::Restrictions,
     /// The registration behind the agent that was granted last.
     pub(crate) turn: u64,
     /// Grants so far, and demands.
@@ -96,6 +97,7 @@ impl Books {
             calls: 0,
             under_way: None,
             paused: false,
+            restrictions: crate::Restrictions::default(),
             turn: 0,
             grants: 0,
             demands: 0,

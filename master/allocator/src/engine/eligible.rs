@@ -105,7 +105,9 @@ impl Books {
     pub(crate) fn judge(&self, case: &Case<'_>, cut: &mut Cut) -> Result<Offer, No> {
         self.is_for(case)?;
         let free = &case.agent.free;
+        let withheld = self.restrictions.agents.get(&case.agent.id);
         let whole = free.plain
+            && withheld.is_none()
             && !self.roles.any_quota()
             && case.agent.accumulation.is_none()
             && !self.is_under_review()
@@ -120,6 +122,10 @@ impl Books {
             if rest.is_empty() {
                 return Err(No::Lots);
             }
+        }
+        if let Some(withheld) = withheld {
+            rest.subtract(withheld);
+            why = No::Accumulation;
         }
         if let Some(allowed) = self.allowed(case, &rest, cut) {
             rest = chop(&rest, &allowed, |name| self.bundles.kinds.find(name));
@@ -226,7 +232,7 @@ impl Books {
         let role = case.client.role;
         let mut allowed = Vec::new();
         for (kind, there) in self.unreserved_of(case, open) {
-            let room = self.roles.room(role, kind).unwrap_or(u128::MAX);
+            let room = self.limit_room(role, kind).unwrap_or(u128::MAX);
             let headroom = self.headroom(case, kind);
             cut.by_limit |= room < there;
             cut.by_headroom |= headroom < there;
@@ -242,7 +248,7 @@ impl Books {
         if self.roles.n_guaranteed == 0 {
             return u128::MAX;
         }
-        let spare = self.spare(kind);
+        let spare = self.spare_for(case, kind);
         match case.phase {
             Phase::FairShare => spare,
             Phase::Guarantees => spare.max(self.roles.promised(case.client.role, kind)),

@@ -24,6 +24,7 @@ mod progress;
 mod quota;
 mod ranks;
 mod registry;
+mod restrictions;
 mod roles;
 mod round;
 mod sizes;
@@ -38,8 +39,8 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
 use crate::{
     Accumulation, AgentReport, AgentSpec, Allocator, Amounts, ConvertError, Demand, FrameworkSpec,
-    Grant, Kept, Pending, Quota, Recovery, RoleReport, Round, Settings, Share, Unavailability,
-    UnderWay, Unoffered,
+    Grant, Kept, Pending, PlanSettings, Quota, Recovery, Restrictions, RoleReport, Round, Settings,
+    Share, Unavailability, UnderWay, Unoffered,
 };
 
 pub(crate) use books::Books;
@@ -141,6 +142,28 @@ impl<P: Policy> Allocator for Engine<P> {
 
     fn set_quota(&mut self, role: &Role, quota: Quota) {
         self.books.set_quota(role, quota);
+    }
+
+    fn plan_settings(&self) -> Option<PlanSettings> {
+        let settings = &self.books.settings;
+        Some(PlanSettings {
+            reserved_percent: settings.kept_percent,
+            holds_per_role: settings.holes_per_role,
+            hold_timeout: settings.hole_timeout,
+            share_excluded: settings.common.share_excluded.clone(),
+        })
+    }
+
+    fn restrict(&mut self, restrictions: &Restrictions) {
+        self.books.restrict(restrictions);
+    }
+
+    fn may_offer(&self, framework: &FrameworkId, role: &Role, agent: &AgentId) -> bool {
+        self.books.offerable(framework, role, agent).is_some()
+    }
+
+    fn grant(&mut self, agent: &AgentId, grant: &Grant) -> bool {
+        self.books.grant_directly(agent, grant)
     }
 
     fn pause(&mut self) {

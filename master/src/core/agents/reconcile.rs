@@ -236,6 +236,7 @@ impl Core {
             agent.allocated.add(&reported.resources);
         }
         agent.tasks.insert((framework_id.clone(), task_id.clone()));
+        let launched_at = reported.launched_at.map_or(now, |at| at.min(now));
         let task = Task {
             name: reported.name,
             executor: reported.executor,
@@ -248,13 +249,14 @@ impl Core {
             state: reported.state,
             holds,
             since: now,
-            wanted_at: now,
-            launched_at: now,
+            wanted_at: launched_at,
+            launched_at,
             running_at: None,
             status: None,
             unacknowledged: false,
             kill: None,
             described: 0,
+            policy: reported.policy,
         };
         framework.tasks.insert(task_id, task);
     }

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use allotment_allocator::Grant;
 use allotment_proto::mesos::TaskState;
+use allotment_proto::policy::{TaskPolicy, launched_millis};
 use allotment_proto::{MESSAGE_LEN_MAX, allot, convert, mesos};
-use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, Role, TaskId};
+use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, Role, TaskId, Timestamp};
 use prost::Message;
 
 use super::super::offers::accept::truncated;
@@ -27,6 +28,8 @@ pub(super) struct Reported {
     pub(in super::super) role: Option<Role>,
     pub(in super::super) resources: Resources,
     pub(in super::super) state: TaskState,
+    pub(in super::super) policy: Option<Box<TaskPolicy>>,
+    pub(in super::super) launched_at: Option<Timestamp>,
 }
 
 /// A registration whose every part was checked on its own.
@@ -163,6 +166,9 @@ fn checked_tasks(
         let executor = record.task.executor.as_ref().map(|e| &e.executor_id);
         let executor = executor.map(ExecutorId::try_from).transpose();
         let reported = Reported {
+            // An earlier version may have launched it with labels that are invalid now.
+            policy: TaskPolicy::read(&record.task).ok().flatten().map(Box::new),
+            launched_at: launched_millis(&record.task).map(Timestamp::from_millis),
             name: record.task.name,
             executor: executor.map_err(|e| e.to_string())?,
             role,

@@ -13,7 +13,12 @@ pub(in super::super) struct Backlog(BTreeMap<Role, Vec<(Size, Timestamp)>>);
 
 impl Backlog {
     /// These sizes wait now, and no others.
-    pub(super) fn state(&mut self, now: Timestamp, role: &Role, sizes: impl Iterator<Item = Size>) {
+    pub(in super::super) fn state(
+        &mut self,
+        now: Timestamp,
+        role: &Role,
+        sizes: impl Iterator<Item = Size>,
+    ) {
         let dated = sizes.map(|size| (size, self.since(role, size).unwrap_or(now)));
         let dated = dated.collect();
         self.0.insert(role.clone(), dated);

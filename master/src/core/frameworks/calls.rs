@@ -1,5 +1,6 @@
 //! What a subscribed framework says, and the calls that are short.
 
+use allotment_allocator::{Demand, Pending};
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::scheduler::call::{self, Type};
 use allotment_proto::{allot, mesos, scheduler};
@@ -68,6 +69,7 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         requests: &[mesos::Request],
+        has_statement: bool,
     ) -> Result<(), String> {
         let framework = self.frameworks.get_mut(id);
         let framework = framework.ok_or_else(|| format!("framework {id} is gone"))?;
@@ -87,7 +89,9 @@ impl Core {
             }
         }
         let pending = super::wants::pending(&framework.roles, requests);
+        let mut bundles = Vec::new();
         for (role, tasks) in pending.map_err(|e| e.to_string())? {
+            bundles.push((role.clone(), tasks.clone().unwrap_or_default()));
             let waiting = tasks.iter().flatten().filter(|tasks| tasks.count > 0);
             let sizes = waiting.map(|tasks| Size::of_bundle(&tasks.bundle));
             framework.backlog.state(self.out.now, &role, sizes);
@@ -98,8 +102,21 @@ impl Core {
             let waiting = demand.iter().filter(|demand| demand.count > 0);
             let sizes = waiting.map(|demand| Size::of_bundle(&demand.bundle));
             framework.backlog.state(self.out.now, &role, sizes);
+            if let Some(Demand { bundle, count, .. }) = demand.clone() {
+                bundles.push((role.clone(), vec![Pending { bundle, count }]));
+            } else {
+                self.demand.end_bundle_demand(id, &role);
+            }
             self.allocator.set_demand(id, &role, demand);
             self.offers.want_round();
+        }
+        for (role, tasks) in bundles.iter().filter(|_| !has_statement) {
+            self.state_bundles(
+                id,
+                role,
+                tasks,
+                requests.iter().any(|request| request.demand.is_some()),
+            );
         }
         Ok(())
     }

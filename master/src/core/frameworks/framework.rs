@@ -81,6 +81,8 @@ pub(in super::super) struct Framework {
     pub(in super::super) offer_news: OfferNews,
     pub(in super::super) silences: Silences,
     pub(in super::super) backlog: Backlog,
+    /// Its last answer to an offer launched a task, so it probably wants more.
+    pub(in super::super) used_last_offer: bool,
     pub(in super::super) held: BTreeMap<Role, Held>,
     /// Oldest first.
     pub(in super::super) ended: VecDeque<EndedTask>,
@@ -258,6 +260,7 @@ impl Framework {
             offer_news: OfferNews::default(),
             silences: Silences::default(),
             backlog: Backlog::default(),
+            used_last_offer: false,
             held: BTreeMap::new(),
             ended: VecDeque::new(),
         }

@@ -41,6 +41,7 @@ impl Core {
             ),
         );
         self.timers.set(until, Timer::Failover(id.clone()));
+        self.forget_demand(&id);
         self.allocator.deactivate_framework(&id);
         self.withdraw_offers_of_framework(&id);
         self.withdraw_inverse_offers_of_framework(&id);
@@ -96,6 +97,7 @@ impl Core {
             FrameworkState::Removed { .. } => {}
         }
         self.bar(id);
+        self.forget_demand(id);
         self.allocator.deactivate_framework(id);
         self.withdraw_offers_of_framework(id);
         self.withdraw_inverse_offers_of_framework(id);

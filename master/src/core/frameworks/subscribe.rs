@@ -109,6 +109,7 @@ impl Core {
         self.allocator.add_framework(&id, framework.spec());
         self.out.persist(framework.record());
         let mut event = event_of(scheduler::event::Type::Subscribed);
+        event.plan = self.first_plan_update();
         event.subscribed = Some(Box::new(scheduler::event::Subscribed {
             framework_id: (&id).into(),
             heartbeat_interval_seconds: Some(self.config.heartbeat_interval.as_secs_f64()),
@@ -205,6 +206,7 @@ impl Core {
             FrameworkState::Removed { .. } => {}
         }
         // The new instance does not know the offers of the old one.
+        self.forget_demand(id);
         self.withdraw_offers_of_framework(id);
         self.withdraw_inverse_offers_of_framework(id);
         Ok(())

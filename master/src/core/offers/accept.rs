@@ -90,6 +90,15 @@ impl Core {
             }
         }
         self.tell_resources(&mut pool);
+        if pool.converted {
+            for number in accept
+                .offer_ids
+                .iter()
+                .filter_map(|offer| self.offers.number(&offer.value))
+            {
+                self.demand.keep_room(number);
+            }
+        }
         let left_over = Recovery::Declined {
             refuse_for: refuse_for(accept.filters.as_ref()),
             used_some: pool.converted || pool.n_launched > 0,

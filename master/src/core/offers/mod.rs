@@ -2,14 +2,14 @@
 //!
 //! - `accept`: ACCEPT and DECLINE. `launch`: tasks start. `operations`: resources change.
 //! - `silence`: nobody answers. `inverse`: offers to leave an agent.
-//! - `events`: what people hear of offers. `preemption`: what others give back for a guarantee.
+//! - `events`: what people hear of offers.
 
 pub(super) mod accept;
 pub(super) mod events;
 pub(super) mod inverse;
 mod launch;
 pub(super) mod operations;
-pub(super) mod preemption;
+
 pub(super) mod silence;
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use allotment_allocator::{Allocation, Grant, Recovery};
-use allotment_proto::{mesos, scheduler};
+use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, Timestamp};
 use prost::Message;
 
@@ -32,6 +32,15 @@ use events::Fate;
 /// One OFFERS event carries about this many bytes of offers at most; clients refuse records
 /// above 4 MiB.
 const EVENT_BYTES_MAX: usize = 1024 * 1024;
+
+/// What a round sends to each framework.
+pub(super) type Outgoing = BTreeMap<FrameworkId, RoundNews>;
+
+#[derive(Debug, Default)]
+pub(super) struct RoundNews {
+    offers: Vec<mesos::Offer>,
+    pub(super) plan: Option<Box<allot::PlanUpdate>>,
+}
 
 /// Resources that a framework may use until `expires_at`.
 #[derive(Debug)]
@@ -164,7 +173,13 @@ impl Core {
             return Some(soonest);
         }
         let regular = last + self.offers.interval;
-        let filter = self.allocator.next_deadline().map(|at| at.max(soonest));
+        let filter = self
+            .allocator
+            .next_deadline()
+            .into_iter()
+            .chain(self.demand.wake)
+            .min()
+            .map(|at| at.max(soonest));
         Some(filter.map_or(regular, |at| at.min(regular)))
     }
 
@@ -174,72 +189,81 @@ impl Core {
         self.offers.wanted = false;
         self.offers.last_round = Some(now);
         self.out.counters.allocation_runs += 1;
-        let mut by_framework: BTreeMap<FrameworkId, Vec<mesos::Offer>> = BTreeMap::new();
+        let mut outgoing = Outgoing::new();
+        self.plan_round(&mut outgoing);
         let round = self.allocator.allocate(now);
         self.offers.unfinished = round.unfinished;
         self.out.counters.allocation_looks += round.looks;
         self.out.counters.allocation_runs_unfinished += u64::from(round.unfinished);
         for allocation in round.allocations {
-            let (Some(framework), Some(agent)) = (
-                self.frameworks.get_mut(&allocation.framework),
-                self.agents.get_mut(&allocation.agent),
-            ) else {
-                continue;
-            };
-            let number = self.offers.next_number();
-            let wire = offer_to_wire(self.offers.id(number), &allocation, agent, framework);
-            let Allocation {
-                framework: id,
-                role,
-                agent: agent_id,
-                resources,
-            } = allocation;
-            agent.offered.add(&resources);
-            agent.offers.insert(number);
-            framework.offers.insert(number);
-            let held = framework.held.entry(role.clone()).or_default();
-            held.offered.add(&resources);
-            let hostname = || agent.hostname.to_string();
-            let news = &mut framework.offer_news;
-            if let Some(due) = news.add(now, Fate::Sent, 1, &resources, &agent_id, hostname) {
-                self.timers.set(due, Timer::OfferNews(id.clone()));
-            }
-            let offer = Offer {
-                grant: Grant {
-                    framework: id.clone(),
-                    role,
-                    resources,
-                },
-                agent: agent_id,
-                expires_at: now + self.offers.timeout,
-            };
-            self.offers.outstanding.insert(number, offer);
-            by_framework.entry(id).or_default().push(wire);
+            self.make_offer(allocation, &mut outgoing);
         }
-        for (id, offers) in by_framework {
-            self.send_offers(&id, offers);
+        self.report_plan(&mut outgoing);
+        for (id, news) in outgoing {
+            self.send_offers(&id, news);
         }
         self.send_inverse_offers(round.inverse);
     }
 
-    fn send_offers(&mut self, framework: &FrameworkId, offers: Vec<mesos::Offer>) {
+    /// Records an allocation as an offer, and returns its number.
+    pub(super) fn make_offer(
+        &mut self,
+        allocation: Allocation,
+        outgoing: &mut Outgoing,
+    ) -> Option<u64> {
+        let now = self.out.now;
+        let framework = self.frameworks.get_mut(&allocation.framework)?;
+        let agent = self.agents.get_mut(&allocation.agent)?;
+        let number = self.offers.next_number();
+        let wire = offer_to_wire(self.offers.id(number), &allocation, agent, framework);
+        let Allocation {
+            framework: id,
+            role,
+            agent: agent_id,
+            resources,
+        } = allocation;
+        agent.offered.add(&resources);
+        agent.offers.insert(number);
+        framework.offers.insert(number);
+        let held = framework.held.entry(role.clone()).or_default();
+        held.offered.add(&resources);
+        let hostname = || agent.hostname.to_string();
+        let news = &mut framework.offer_news;
+        if let Some(due) = news.add(now, Fate::Sent, 1, &resources, &agent_id, hostname) {
+            self.timers.set(due, Timer::OfferNews(id.clone()));
+        }
+        let offer = Offer {
+            grant: Grant {
+                framework: id.clone(),
+                role,
+                resources,
+            },
+            agent: agent_id,
+            expires_at: now + self.offers.timeout,
+        };
+        self.offers.outstanding.insert(number, offer);
+        outgoing.entry(id).or_default().offers.push(wire);
+        Some(number)
+    }
+
+    fn send_offers(&mut self, framework: &FrameworkId, RoundNews { offers, mut plan }: RoundNews) {
         let Some(conn) = self.frameworks.get(framework).and_then(|f| f.conn()) else {
             return;
         };
         let mut batch = Vec::new();
-        let mut bytes = 0;
+        let mut bytes = plan.as_ref().map_or(0, |plan| plan.encoded_len());
         for offer in offers {
             let len = offer.encoded_len();
-            if bytes + len > EVENT_BYTES_MAX && !batch.is_empty() {
+            if bytes + len > EVENT_BYTES_MAX && bytes > 0 {
                 self.out
-                    .send_framework(conn, offers_event(std::mem::take(&mut batch)));
+                    .send_framework(conn, offers_event(std::mem::take(&mut batch), plan.take()));
                 bytes = 0;
             }
             bytes += len;
             batch.push(offer);
             self.out.counters.offers_sent += 1;
         }
-        self.out.send_framework(conn, offers_event(batch));
+        self.out.send_framework(conn, offers_event(batch, plan));
     }
 
     /// Takes an offer off the books; its resources are now nobody's and must be recovered or
@@ -277,6 +301,7 @@ impl Core {
 
     /// Takes an offer back and tells its framework.
     pub(super) fn rescind_offer(&mut self, number: u64) {
+        self.demand.keep_room(number);
         let Some(offer) = self.take_offer(number) else {
             return;
         };
@@ -319,13 +344,17 @@ impl Core {
     }
 }
 
-fn offers_event(offers: Vec<mesos::Offer>) -> scheduler::Event {
+fn offers_event(
+    offers: Vec<mesos::Offer>,
+    plan: Option<Box<allot::PlanUpdate>>,
+) -> scheduler::Event {
     let mut event = event_of(scheduler::event::Type::Offers);
+    event.plan = plan;
     event.offers = Some(scheduler::event::Offers { offers });
     event
 }
 
-fn offer_to_wire(
+pub(super) fn offer_to_wire(
     id: String,
     allocation: &Allocation,
     agent: &Agent,

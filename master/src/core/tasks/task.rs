@@ -37,6 +37,8 @@ pub(in super::super) struct Task {
     pub(in super::super) kill: Option<PendingKill>,
     /// The length of its description, which itself is not kept here.
     pub(in super::super) described: usize,
+    /// From its labels.
+    pub(in super::super) policy: Option<Box<allotment_proto::policy::TaskPolicy>>,
 }
 
 /// A kill that must reach the agent.

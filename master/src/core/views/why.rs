@@ -125,6 +125,7 @@ impl Core {
             ));
         }
         lines.extend(self.why_withheld(framework));
+        lines.extend(self.why_waiting(|id, _| *id == framework.id));
         lines.extend(self.why_kept(|kept| kept.framework == framework.id));
         lines.extend(self.grouped(self.allocator.explain(now, &framework.id)));
         lines.extend(self.why_undecided());
@@ -302,6 +303,7 @@ impl Core {
                 ));
             }
         }
+        lines.extend(self.why_held(&agent.id));
         lines.extend(self.why_sharing_of_agent(&agent.id));
         lines
     }
@@ -371,6 +373,7 @@ impl Core {
         )];
         if let Ok(role) = Role::parse(&view.name) {
             lines.extend(self.why_sharing_of_role(&role));
+            lines.extend(self.why_waiting(|_, waits_in| *waits_in == role));
         }
         for framework in self.frameworks.values() {
             let Some(role) = framework.roles.iter().find(|r| r.as_str() == view.name) else {

@@ -107,7 +107,7 @@ fn needs(path: &str) -> (Needs, bool) {
         ("Operator", "SetWeight" | "SetQuota" | "Reserve" | "Unreserve") => {
             (Needs::Somewhere(Right::Operate), true)
         }
-        ("Operator", "SetAgent" | "SetMaintenance" | "RemoveAgent") => {
+        ("Operator", "SetAgent" | "SetMaintenance" | "RemoveAgent" | "SetPreemption") => {
             (Needs::Everywhere(Right::Operate), true)
         }
         ("Operator", _) => (Needs::Somewhere(Right::View), false),

@@ -191,6 +191,11 @@ impl Core {
         mut info: mesos::TaskInfo,
         asked: Asked,
     ) -> Option<mesos::TaskInfo> {
+        let key = asked
+            .policy
+            .as_ref()
+            .and_then(|policy| policy.demand.as_deref());
+        self.count_launch(id, &pool.role, &pool.agent, key);
         let now = self.out.now;
         let framework = self.frameworks.get_mut(id)?;
         let agent = self.agents.get_mut(&pool.agent)?;
@@ -198,7 +203,15 @@ impl Core {
             id: task_id,
             resources,
             len,
+            policy,
         } = asked;
+        framework.used_last_offer = true;
+        if let Some(all) = info.labels.as_mut().filter(|_| policy.is_some()) {
+            all.labels.push(mesos::Label {
+                key: allotment_proto::policy::LAUNCHED.to_owned(),
+                value: Some(now.as_millis().to_string()),
+            });
+        }
         let backed = pool.take(&resources);
         let unbacked = resources.minus(&backed);
         if !unbacked.is_empty() {
@@ -250,6 +263,7 @@ impl Core {
             unacknowledged: false,
             kill: None,
             described: len,
+            policy,
         };
         framework.tasks.insert(task_id, task);
         Some(info)

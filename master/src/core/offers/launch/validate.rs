@@ -3,6 +3,7 @@
 use allotment_allocator::Grant;
 use allotment_proto::convert::{self, ResourceError};
 use allotment_proto::mesos;
+use allotment_proto::policy::TaskPolicy;
 use allotment_types::{
     AgentId, ExecutorId, FrameworkId, IdError, Name, Resources, Role, Shortfall, TaskId,
 };
@@ -27,6 +28,8 @@ const TASKS_MAX: usize = 100_000;
 pub(super) enum TaskFault {
     #[error(transparent)]
     Id(#[from] IdError),
+    #[error("the task label {0}")]
+    Policy(String),
     #[error(
         "task id {0} is in use by a live task of this framework; kill that one first or choose \
          another id"
@@ -111,6 +114,7 @@ pub(super) struct Asked {
     pub(super) resources: Resources,
     /// The length of its description.
     pub(super) len: usize,
+    pub(super) policy: Option<Box<TaskPolicy>>,
 }
 
 /// The executor that a task or group asks for; with its place in the books when it is new.
@@ -323,7 +327,15 @@ fn validate(
     }
     let resources = checked_resources(pool, &info.resources)?;
     let len = size::of_task(info, &pool.role);
-    Ok(Asked { id, resources, len })
+    let policy = TaskPolicy::read(info)
+        .map_err(TaskFault::Policy)?
+        .map(Box::new);
+    Ok(Asked {
+        id,
+        resources,
+        len,
+        policy,
+    })
 }
 
 fn short_enough(framework: &Framework, len: usize) -> Result<(), TaskFault> {

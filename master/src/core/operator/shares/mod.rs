@@ -146,6 +146,7 @@ impl Core {
             About::default(),
             format!("role {role} has weight {weight}"),
         );
+        self.demand.on_roles_changed();
         self.rescind_for_weight(&role);
         self.offers.want_round();
         Ok(self.role_view(&role))
@@ -198,6 +199,7 @@ impl Core {
         }
         let warnings = self.quota_warnings(&together, &quota);
         self.shares.quotas = together;
+        self.demand.on_roles_changed();
         let thousandths = |amounts: &Amounts| {
             let amount =
                 |(name, amount): (&Name, &Fixed)| (name.as_str().to_owned(), amount.thousandths());

@@ -1,6 +1,6 @@
 //! Plain amounts from an offer that holds reserved ones, too.
 
-use allotment_types::{Fixed, Lot, Name, Ranges, Resources, Value};
+use super::{Fixed, Lot, Name, Ranges, Resources, Value};
 
 /// Takes what `asked` asks in plain amounts from `pool`, the most reserved first: what is kept for
 /// a role is of no use to others, so it is used before what is. Volumes, shared and revocable

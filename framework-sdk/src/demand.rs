@@ -1,0 +1,269 @@
+//! Tell the master everything that waits, so that it can reserve, backfill and preempt for it.
+//!
+//! ```
+//! use allotment_framework_sdk::Role;
+//! use allotment_framework_sdk::demand::{Demands, RunTime, Shape, Waiting};
+//!
+//! let mut render = Waiting::new("render", vec![Shape::new("cpus:8;mem:4096".parse()?)], 20);
+//! render.run_time = RunTime::Finite;
+//!
+//! let mut demands = Demands::default();
+//! // Pass the call and its extras to `Handle::call_with`.
+//! assert!(demands.state(&Role::star(), vec![render.clone()]).is_some());
+//! assert!(demands.state(&Role::star(), vec![render]).is_none(), "nothing changed");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! Label each launched task with a [`TaskPolicy`] that names its entry, and use an offer that
+//! [`crate::Plan::earmark`] names for that entry only.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub use allotment_proto::policy::{RunTime, TaskPolicy};
+use allotment_proto::{allot, convert};
+use allotment_types::{AgentId, Name, Ranges, Resources, Role, TaskId};
+
+use crate::{Call, Extras, Pending};
+
+/// The most entries that the master accepts for one role.
+pub const ENTRIES_MAX: usize = 100;
+/// The preemption priority of tasks that a person or other tasks wait for, such as `allot run` and
+/// Spark drivers. Batch jobs stay below it.
+pub const PRIORITY_INTERACTIVE: i32 = 1000;
+/// The default preemption priority of service instances.
+pub const PRIORITY_SERVICE: i32 = 2000;
+
+/// Identical units that wait. The tasks of one unit start together or not at all.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Waiting {
+    /// Unique in the role, at most 1,024 bytes.
+    pub key: String,
+    /// The tasks of one unit.
+    pub tasks: Vec<Shape>,
+    /// The number of units.
+    pub count: u32,
+    /// How many units come before the next entry; `None`: all. Room is reserved only for those.
+    pub ahead: Option<u32>,
+    /// How many units the framework's own rules let start now; `None`: all.
+    pub startable: Option<u32>,
+    /// Higher priorities are served first within the role.
+    pub priority: i32,
+    /// With [`RunTime::AtMost`] the unit can be backfilled.
+    pub run_time: RunTime,
+    /// The tasks cannot be preempted, so they do not borrow guaranteed resources.
+    pub protected: bool,
+    /// Offer different agents where there is a choice.
+    pub spread: bool,
+    /// Add the role's free persistent volumes to earmarked offers.
+    pub volumes: bool,
+    /// Running tasks that stop once these run. Until then the role may exceed its share.
+    pub replaces: Vec<TaskId>,
+}
+
+/// One kind of task in a unit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Shape {
+    /// Plain amounts, and the specific ports that it requires.
+    pub resources: Resources,
+    /// The number of further ports.
+    pub any_ports: u32,
+    /// How many such tasks one unit has.
+    pub copies: u32,
+    /// The agents that it may use; `None`: all.
+    pub eligible: Option<Arc<Vec<AgentGroup>>>,
+    /// `Some(true)`: only reserved resources; `Some(false)`: only unreserved ones.
+    pub reserved: Option<bool>,
+}
+
+/// Agents that a placement constraint treats alike, such as one rack.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct AgentGroup {
+    /// Each agent is in at most one group.
+    pub agents: Vec<AgentId>,
+    /// How many more tasks the group may take; `None`: any number.
+    pub capacity: Option<u32>,
+    /// How many run there already.
+    pub running: u32,
+}
+
+impl Waiting {
+    /// `count` units of these tasks, with defaults for the rest.
+    pub fn new(key: impl Into<String>, tasks: Vec<Shape>, count: usize) -> Self {
+        Self {
+            key: key.into(),
+            tasks,
+            count: u32::try_from(count).unwrap_or(u32::MAX),
+            ..Self::default()
+        }
+    }
+
+    fn to_wire(&self, previous: Option<&Self>) -> allot::WaitingTasks {
+        let tasks =
+            self.tasks.iter().enumerate().map(|(at, shape)| {
+                shape.to_wire(previous.and_then(|previous| previous.tasks.get(at)))
+            });
+        allot::WaitingTasks {
+            key: self.key.clone(),
+            tasks: tasks.collect(),
+            count: self.count,
+            ahead: self.ahead,
+            startable: self.startable,
+            priority: Some(self.priority),
+            run_time: Some(self.run_time.text()),
+            protected: Some(self.protected),
+            spread: Some(self.spread),
+            volumes: Some(self.volumes),
+            replaces: self.replaces.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+impl Shape {
+    /// One task that runs on any agent.
+    pub const fn new(resources: Resources) -> Self {
+        Self {
+            resources,
+            any_ports: 0,
+            copies: 1,
+            eligible: None,
+            reserved: None,
+        }
+    }
+
+    fn to_wire(&self, previous: Option<&Self>) -> allot::TaskShape {
+        let is_unchanged = previous.is_some_and(|previous| previous.eligible == self.eligible);
+        let eligible = self.eligible.as_ref().map(|groups| {
+            let groups =
+                groups
+                    .iter()
+                    .take_while(|_| !is_unchanged)
+                    .map(|group| allot::AgentGroup {
+                        agents: group.agents.iter().map(ToString::to_string).collect(),
+                        capacity: group.capacity,
+                        running: Some(group.running),
+                    });
+            allot::EligibleAgents {
+                groups: groups.collect(),
+                unchanged: Some(is_unchanged),
+            }
+        });
+        allot::TaskShape {
+            resources: convert::resources_to_wire(&self.resources, None),
+            any_ports: Some(self.any_ports),
+            copies: Some(self.copies),
+            eligible,
+            reserved: self.reserved,
+        }
+    }
+}
+
+impl AgentGroup {
+    /// These agents without further constraints, for [`Shape::eligible`].
+    pub fn only(agents: impl IntoIterator<Item = AgentId>) -> Arc<Vec<Self>> {
+        Arc::new(vec![Self {
+            agents: agents.into_iter().collect(),
+            ..Self::default()
+        }])
+    }
+}
+
+/// Remembers what the master was told, and makes the calls that bring it up to date.
+#[derive(Debug, Default)]
+pub struct Demands {
+    /// Fill [`crate::Plan::agents`].
+    pub watch_agents: bool,
+    /// Tasks without a [`TaskPolicy`] run indefinitely and are never preempted.
+    pub protect_unlabelled: bool,
+    /// Receive offers in a role even while nothing waits in it.
+    pub keep_offers: bool,
+    stated: BTreeMap<Role, (Vec<Waiting>, bool)>,
+    stale: BTreeSet<Role>,
+    budgets: BTreeMap<String, u32>,
+    changed_budgets: BTreeSet<String>,
+}
+
+impl Demands {
+    /// Call this after each subscription and each change of roles: everything is stated again.
+    pub fn reset(&mut self) {
+        self.stated.clear();
+        self.changed_budgets.extend(self.budgets.keys().cloned());
+    }
+
+    /// Call this after a launch. The master has lowered its counts, so the next statement is sent
+    /// even if it equals the last.
+    pub fn on_launch(&mut self, role: &Role) {
+        self.stale.insert(role.clone());
+    }
+
+    /// Sets how many tasks of a disruption budget must keep running; `None`: all of them. The next
+    /// statement carries it.
+    pub fn set_budget(&mut self, name: &str, minimum: Option<u32>) {
+        let before = match minimum {
+            Some(minimum) => self.budgets.insert(name.to_owned(), minimum),
+            None => self.budgets.remove(name),
+        };
+        self.changed_budgets
+            .extend((before != minimum).then(|| name.to_owned()));
+    }
+
+    /// The call that states what waits in a role, in order; `None` when the master knows it. A
+    /// master of an earlier version reads the call as a plain [`Call::Pending`].
+    pub fn state(&mut self, role: &Role, waiting: Vec<Waiting>) -> Option<(Call, Extras)> {
+        let (previous, current) = (self.stated.get(role), (waiting, self.keep_offers));
+        if !self.stale.remove(role) && previous == Some(&current) && self.changed_budgets.is_empty()
+        {
+            return None;
+        }
+        let entries = current.0.iter().map(|entry| {
+            entry.to_wire(
+                previous.and_then(|(all, _)| all.iter().find(|known| known.key == entry.key)),
+            )
+        });
+        let mut statement = allot::DemandStatement {
+            role: role.to_string(),
+            waiting: entries.collect(),
+            keep_offers: Some(self.keep_offers),
+            watch_agents: Some(self.watch_agents),
+            protect_unlabelled: Some(self.protect_unlabelled),
+            ..Default::default()
+        };
+        for name in std::mem::take(&mut self.changed_budgets) {
+            match self.budgets.get(&name) {
+                Some(minimum) => drop(statement.budgets.insert(name, *minimum)),
+                None => statement.removed_budgets.push(name),
+            }
+        }
+        let call = Call::Pending {
+            role: role.clone(),
+            tasks: Some(sizes(&current.0)),
+        };
+        self.stated.insert(role.clone(), current);
+        Some((call, Extras::stating(statement)))
+    }
+}
+
+/// The sizes and counts of the first entries.
+fn sizes(waiting: &[Waiting]) -> Vec<Pending> {
+    const SIZES_MAX: usize = 16;
+    let mut sizes: Vec<Pending> = Vec::new();
+    for (entry, shape) in waiting
+        .iter()
+        .flat_map(|entry| entry.tasks.iter().map(move |shape| (entry, shape)))
+        .take(SIZES_MAX)
+    {
+        let n_ports = shape.resources.ports().count() + u64::from(shape.any_ports);
+        let task = shape.resources.clone().with_ranges(
+            Name::PORTS,
+            Ranges::new((n_ports > 0).then_some((1, n_ports))),
+        );
+        let count = entry.count.saturating_mul(shape.copies);
+        match sizes.iter_mut().find(|known| known.task == task) {
+            Some(known) => known.count = known.count.saturating_add(count),
+            None => sizes.push(Pending { task, count }),
+        }
+    }
+    sizes
+}

@@ -1,0 +1,99 @@
+//! The master's answer to [`crate::demand`]: agents, earmarked offers, and reasons for waiting.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use allotment_proto::allot::PlanUpdate;
+pub use allotment_proto::allot::WaitReason;
+use allotment_types::{AgentId, FrameworkId, OfferId, Role};
+
+use crate::{Offer, wire};
+
+/// What the master last reported; cheap to clone.
+///
+/// Read it from [`crate::Scheduler::plan`] before you handle [`crate::Event::Subscribed`] or
+/// [`crate::Event::Offers`]. Once you have stated demand, a change without offers is announced by
+/// an empty `Offers` event.
+#[derive(Debug, Clone, PartialEq, Default)]
+#[non_exhaustive]
+pub struct Plan {
+    /// False when the master, or its allocation module, makes no earmarked offers.
+    pub is_supported: bool,
+    /// With [`crate::demand::Demands::watch_agents`]: the agents that take tasks, each described as
+    /// an offer of all it has. These offers cannot be accepted. A change makes a new `Arc`.
+    pub agents: Arc<BTreeMap<AgentId, Arc<Offer>>>,
+    /// The roles that have a weight or a quota.
+    pub configured_roles: Arc<BTreeSet<Role>>,
+    /// The entries that cannot start now.
+    pub reasons: Arc<Vec<WaitReason>>,
+    earmarks: Arc<BTreeMap<String, String>>,
+}
+
+impl Plan {
+    /// The key of the entry that an offer is meant for.
+    pub fn earmark(&self, offer: &OfferId) -> Option<&str> {
+        self.earmarks.get(offer.as_str()).map(String::as_str)
+    }
+
+    /// Why the entry with this key cannot start now.
+    pub fn reason(&self, key: &str) -> Option<&WaitReason> {
+        self.reasons.iter().find(|reason| reason.key == key)
+    }
+
+    /// Applies an update, and returns what was malformed in it.
+    pub(crate) fn apply(&mut self, framework: &FrameworkId, update: PlanUpdate) -> Vec<String> {
+        let mut problems = Vec::new();
+        if !update.earmarks.is_empty() {
+            Arc::make_mut(&mut self.earmarks).extend(update.earmarks);
+        }
+        for id in update
+            .removed_agents
+            .iter()
+            .filter_map(|id| AgentId::parse(id).ok())
+        {
+            Arc::make_mut(&mut self.agents).remove(&id);
+        }
+        for mut agent in update.agents {
+            let role = agent
+                .allocation_info
+                .as_ref()
+                .and_then(|info| Role::parse(info.role()).ok());
+            match wire::offer(framework, role.as_slice(), &mut agent) {
+                Ok(agent) => drop(
+                    Arc::make_mut(&mut self.agents).insert(agent.agent.clone(), Arc::new(agent)),
+                ),
+                Err(problem) => problems.push(problem),
+            }
+        }
+        if let Some(roles) = update.configured_roles {
+            self.configured_roles = Arc::new(
+                roles
+                    .names
+                    .iter()
+                    .filter_map(|name| Role::parse(name).ok())
+                    .collect(),
+            );
+        }
+        if let Some(all) = update.reasons {
+            self.reasons = Arc::new(all.reasons);
+        }
+        problems
+    }
+
+    /// The offer is answered or void.
+    pub(crate) fn forget(&mut self, offer: &OfferId) {
+        if self.earmark(offer).is_some() {
+            Arc::make_mut(&mut self.earmarks).remove(offer.as_str());
+        }
+    }
+}
+
+/// The plan as a session and its `Scheduler` share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SharedPlan(Arc<Mutex<Plan>>);
+
+impl SharedPlan {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Plan> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,280 @@
+//! The planner's outcomes as text: the cause of a wait, and what ends it.
+
+use allotment_allocator::{Amounts, Quota};
+use allotment_proto::allot::WaitReason;
+use allotment_types::{AgentId, Fixed, FrameworkId, Name, Resources, Role};
+
+use super::plan::{Blocked, Cause, Remedy};
+use super::statement::Waiting;
+use super::{Entry, Stage};
+use crate::core::Core;
+use crate::core::offers::accept::truncated;
+
+/// The most entries or holds that one answer of `allot why` lists.
+const LISTED: usize = 10;
+
+impl Core {
+    /// Why an entry waits; `None` when it can start.
+    pub(super) fn wait_reason(&self, role: &Role, entry: &Entry) -> Option<WaitReason> {
+        let waiting = &entry.waiting;
+        let needs = needs(waiting);
+        let add_agent = format!("add an agent that it may use, with room for {needs}");
+        let (kind, cause, advice) = match entry
+            .outcome
+            .cause
+            .as_ref()
+            .filter(|_| waiting.count > 0)?
+        {
+            Cause::Reserved {
+                agent,
+                n_awaited,
+                by,
+            } => {
+                let by = by
+                    .map(|at| format!(", by {} according to their declared run times", at.utc()))
+                    .unwrap_or_default();
+                let others = if waiting.n_tasks() > 1 {
+                    " and the other agents that it needs"
+                } else {
+                    ""
+                };
+                (
+                    "reserved",
+                    format!(
+                        "room is reserved for it on agent {}{others}",
+                        self.hostname(agent)
+                    ),
+                    format!("wait: it starts once {n_awaited} of the tasks there have ended{by}"),
+                )
+            }
+            Cause::Preempting { agent } => (
+                "preempting",
+                format!(
+                    "tasks on agent {} are being stopped to make room for it",
+                    self.hostname(agent)
+                ),
+                "wait: it starts once they have exited".to_owned(),
+            ),
+            Cause::Queued => (
+                "queued",
+                format!(
+                    "no agent that it may use has {needs} available, and role {role} gets its fair share of what becomes free"
+                ),
+                format!("wait for its turn, or {add_agent}"),
+            ),
+            Cause::Quota(Blocked::Limit { role, needed })
+            | Cause::ExceedsQuota(Blocked::Limit { role, needed }) => {
+                self.explain_limit(role, needed)?
+            }
+            Cause::Quota(Blocked::Guarantees { role, name, short })
+            | Cause::ExceedsQuota(Blocked::Guarantees { role, name, short }) => {
+                self.explain_guarantee(role, name, *short)
+            }
+            Cause::Occupied => (
+                "occupied",
+                format!(
+                    "services and other tasks that run indefinitely leave no room for {needs} on the agents that it may use"
+                ),
+                format!("{add_agent}, or stop some of those tasks"),
+            ),
+            Cause::TooLarge => (
+                "too-large",
+                format!("the agents that it may use have no room for {needs} even when empty"),
+                format!("{add_agent}, or request less"),
+            ),
+            Cause::NoAgent => (
+                "no-agent",
+                "no active agent meets its placement constraints".to_owned(),
+                format!("{add_agent}, or relax the constraints"),
+            ),
+            Cause::Declined => (
+                "declined",
+                "its framework declined the room that was offered for it".to_owned(),
+                "wait: the room is offered again after a pause".to_owned(),
+            ),
+        };
+        let advice = match &entry.outcome.remedy {
+            Remedy::None => advice,
+            Remedy::EnablePreemption if kind == "guarantees" => {
+                "lend out unused guarantees with `allot role preemption on`".to_owned()
+            }
+            Remedy::EnablePreemption => format!(
+                "it is within its role's guarantee, so `allot role preemption on` makes room for it; otherwise {advice}"
+            ),
+            Remedy::AwaitPreemption => {
+                let at = entry.starved_since.unwrap_or(self.out.now)
+                    + self.demand.preempt_after.unwrap_or_default();
+                format!(
+                    "wait: it is within its role's guarantee, and other tasks are preempted for it at {}",
+                    at.utc()
+                )
+            }
+            Remedy::Weight { role, weight } => format!(
+                "other roles with waiting tasks come first; raise its share with `allot role weight {} {weight}`",
+                quoted(role.as_str())
+            ),
+        };
+        let kind = if matches!(entry.outcome.cause, Some(Cause::ExceedsQuota(_))) {
+            "exceeds-quota"
+        } else {
+            kind
+        };
+        Some(WaitReason {
+            role: role.to_string(),
+            key: waiting.key.to_string(),
+            kind: kind.to_owned(),
+            cause,
+            advice,
+        })
+    }
+
+    fn explain_limit(
+        &self,
+        role: &Role,
+        needed: &Resources,
+    ) -> Option<(&'static str, String, String)> {
+        let (name, limit) = self
+            .shares
+            .quotas
+            .get(role)?
+            .limits
+            .iter()
+            .find(|(name, limit)| needed.scalar(name) > **limit)?;
+        let unit = name.unit();
+        let cause = format!(
+            "role {role} is limited to {name} {limit}{unit} by its quota and would need {}{unit}",
+            needed.scalar(name)
+        );
+        let mut raised = self.shares.quotas.get(role)?.clone();
+        raised
+            .limits
+            .iter_mut()
+            .for_each(|(name, limit)| *limit = needed.scalar(name).max(*limit));
+        Some((
+            "limit",
+            cause,
+            format!("raise the limit with `{}`", quota_command(role, &raised)),
+        ))
+    }
+
+    fn explain_guarantee(
+        &self,
+        role: &Role,
+        name: &Name,
+        short: Fixed,
+    ) -> (&'static str, String, String) {
+        let lending = if self.demand.preempt_after.is_some()
+            && !self.demand.restrictions.unlent.contains(role)
+        {
+            ", and only tasks that can be preempted may borrow them"
+        } else {
+            ""
+        };
+        let cause = format!("{name} are set aside for the guarantee of role {role}{lending}");
+        (
+            "guarantees",
+            cause,
+            format!(
+                "add an agent with {name} {short}{}, or lower that guarantee",
+                name.unit()
+            ),
+        )
+    }
+
+    /// Lines for `allot why` about the selected frameworks and roles.
+    pub(in crate::core) fn why_waiting(
+        &self,
+        selects: impl Fn(&FrameworkId, &Role) -> bool,
+    ) -> Vec<String> {
+        let entries = self
+            .active_entries()
+            .filter(|(id, role, _)| selects(id, role));
+        let lines = entries.filter_map(|(id, role, entry)| {
+            let WaitReason {
+                key, cause, advice, ..
+            } = self.wait_reason(role, entry)?;
+            Some(format!(
+                "{} of {} ({} waiting): {cause}; {advice}",
+                truncated(&key),
+                self.framework_name(id),
+                entry.waiting.count
+            ))
+        });
+        lines.take(LISTED).collect()
+    }
+
+    /// Lines for `allot why` about the room that is reserved on an agent.
+    pub(in crate::core) fn why_held(&self, agent: &AgentId) -> Vec<String> {
+        let holds = self
+            .demand
+            .holds
+            .iter()
+            .filter(|hold| hold.stage == Stage::Waiting);
+        let lines = holds.filter_map(|hold| {
+            let claim = hold
+                .claims
+                .iter()
+                .find(|claim| claim.agent == *agent || hold.alternates.contains(agent))?;
+            Some(format!(
+                "{} is reserved for {} of {} as it becomes free",
+                claim.resources,
+                truncated(&hold.entry.key),
+                self.framework_name(&hold.entry.framework)
+            ))
+        });
+        lines.take(LISTED).collect()
+    }
+}
+
+/// What one unit needs.
+pub(super) fn needs(waiting: &Waiting) -> String {
+    let shapes = waiting.shapes.iter().map(|shape| {
+        let copies = if shape.copies > 1 {
+            format!("{} × ", shape.copies)
+        } else {
+            String::new()
+        };
+        let ports = if shape.any_ports > 0 {
+            format!("; {} port(s)", shape.any_ports)
+        } else {
+            String::new()
+        };
+        format!(
+            "{copies}[{}{ports}]",
+            truncated(&shape.resources.to_string())
+        )
+    });
+    shapes.collect::<Vec<_>>().join(" and ")
+}
+
+/// The command that sets a whole quota.
+fn quota_command(role: &Role, quota: &Quota) -> String {
+    let flag = |flag: &str, amounts: &Amounts| {
+        let pairs: Vec<String> = amounts
+            .iter()
+            .map(|(name, amount)| format!("{name}={amount}"))
+            .collect();
+        if pairs.is_empty() {
+            String::new()
+        } else {
+            format!(" --{flag} {}", quoted(&pairs.join(",")))
+        }
+    };
+    format!(
+        "allot role quota set {}{}{}",
+        quoted(role.as_str()),
+        flag("limit", &quota.limits),
+        flag("guarantee", &quota.guarantees)
+    )
+}
+
+/// A word that is safe to paste into a shell. Unlike `shlex`, this leaves `cpus=4,mem=64` bare.
+fn quoted(word: &str) -> String {
+    if word
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "-_./=,".contains(c))
+    {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}

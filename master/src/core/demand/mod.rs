@@ -1,0 +1,168 @@
+//! What frameworks say is waiting, and what the master does about it (`docs/design/demand.md`).
+//!
+//! - `statement`: the wire format. `intake`: statements and launches change the state below.
+//! - `snapshot`: the cluster as the planner sees it. `plan`: the decisions. `apply`: offers and kills.
+//! - `explain`: causes and advice. `report`: what frameworks are told. `operator`: views and settings.
+
+mod apply;
+mod explain;
+mod intake;
+mod operator;
+mod plan;
+mod report;
+mod snapshot;
+mod statement;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_allocator::Restrictions;
+use allotment_proto::allot;
+use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
+
+use plan::Outcome;
+use report::Catalog;
+use statement::Waiting;
+
+/// The demand of all frameworks. It is soft state: frameworks repeat it to a new leader.
+#[derive(Debug, Default)]
+pub(super) struct Demand {
+    frameworks: BTreeMap<FrameworkId, Stated>,
+    /// Oldest first.
+    holds: Vec<Hold>,
+    /// What the allocation module was last told.
+    restrictions: Restrictions,
+    /// How long a guaranteed task waits before others are preempted; `None`: preemption is off.
+    preempt_after: Option<Duration>,
+    /// Planning is rate-limited on large clusters.
+    next_plan: Timestamp,
+    /// When a round is due for the planner's sake.
+    pub(super) wake: Option<Timestamp>,
+    catalog: Catalog,
+}
+
+/// What one framework stated on its current connection.
+#[derive(Debug, Default)]
+struct Stated {
+    roles: BTreeMap<Role, Vec<Entry>>,
+    /// Roles that get no offers because nothing waits in them.
+    idle_roles: BTreeSet<Role>,
+    budgets: BTreeMap<String, u32>,
+    protect_unlabelled: bool,
+    /// It sent a statement, so it understands plan updates.
+    listens: bool,
+    /// Agents whose change it has not been told; `None`: it does not watch agents.
+    unreported_agents: Option<BTreeSet<AgentId>>,
+    knows_roles: bool,
+    reasons: Vec<allot::WaitReason>,
+    next_reasons: Timestamp,
+}
+
+/// An entry of a statement, with its history.
+#[derive(Debug, Default)]
+struct Entry {
+    waiting: Waiting,
+    /// Since when it waits without a launch.
+    since: Timestamp,
+    /// Since when a unit within a guarantee cannot start.
+    starved_since: Option<Timestamp>,
+    /// Since when a unit fits and is not launched.
+    fits_since: Option<Timestamp>,
+    /// Agents that are left out until then, because it did not use an earmarked offer of them.
+    declined: BTreeMap<AgentId, Timestamp>,
+    n_declines: u32,
+    /// Agents (`None`: quota) that are not reserved until then, because a hold timed out.
+    timed_out: BTreeMap<Option<AgentId>, Timestamp>,
+    outcome: Outcome,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct EntryId {
+    framework: FrameworkId,
+    role: Role,
+    key: Arc<str>,
+}
+
+/// Room that is reserved for one waiting unit. "Reservation" in the code means Mesos' resource
+/// reservations, hence the other word.
+#[derive(Debug, Clone)]
+struct Hold {
+    entry: EntryId,
+    /// The room of each task; empty while only quota is reserved.
+    claims: Vec<Claim>,
+    /// Further agents that are kept free in case they empty first.
+    alternates: Vec<AgentId>,
+    stage: Stage,
+    guaranteed: bool,
+    /// Tasks were killed for it, so it does not move.
+    preempted: bool,
+    /// When it was made or last gained an alternate.
+    since: Timestamp,
+    /// The idle resources of its agents, and since when they are unchanged.
+    progress: (Resources, Timestamp),
+}
+
+#[derive(Debug, Clone)]
+struct Claim {
+    shape: usize,
+    agent: AgentId,
+    resources: Resources,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Stage {
+    /// Tasks have to end first.
+    Waiting,
+    /// No task uses the room; outstanding offers may still hold it.
+    Ready,
+    /// The same, in room that is reserved for another unit.
+    Backfill,
+    /// The room is in these offers.
+    Offered(Vec<u64>),
+}
+
+impl Hold {
+    fn offers(&self) -> &[u64] {
+        match &self.stage {
+            Stage::Offered(offers) => offers,
+            Stage::Waiting | Stage::Ready | Stage::Backfill => &[],
+        }
+    }
+}
+
+impl Demand {
+    fn entries(&self) -> impl Iterator<Item = (&FrameworkId, &Role, &Entry)> {
+        self.frameworks.iter().flat_map(|(id, stated)| {
+            stated
+                .roles
+                .iter()
+                .flat_map(move |(role, entries)| entries.iter().map(move |entry| (id, role, entry)))
+        })
+    }
+
+    fn entry_mut(&mut self, id: &EntryId) -> Option<&mut Entry> {
+        let entries = self
+            .frameworks
+            .get_mut(&id.framework)?
+            .roles
+            .get_mut(&id.role)?;
+        entries.iter_mut().find(|entry| entry.waiting.key == id.key)
+    }
+}
+
+/// Whether `role` is `root` or below it.
+fn is_within(role: &Role, root: &Role) -> bool {
+    role == root || root.is_ancestor_of(role)
+}
+
+/// The amounts that count against quotas when these resources are allocated.
+fn quota_charge(resources: &Resources) -> Resources {
+    let unreserved =
+        resources.filter(|_, lot| lot.reservations().is_empty() && !lot.is_revocable());
+    unreserved
+        .scalars()
+        .fold(Resources::EMPTY, |sum, (name, amount)| {
+            sum.with_scalar(name.clone(), amount)
+        })
+}

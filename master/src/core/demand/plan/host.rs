@@ -1,0 +1,187 @@
+//! One agent during planning: what is idle, what is claimed, and when more becomes free.
+
+use std::time::Duration;
+
+use allotment_proto::policy::{RunTime, TaskPolicy};
+use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
+
+/// A task without a declared run time is expected to run as long again as it has, and at least
+/// this long. Among younger tasks the agent with the fewest to wait for is therefore chosen.
+const FINITE_GUESS: Duration = Duration::from_secs(60);
+/// The same for a task that may never end.
+const UNKNOWN_GUESS: Duration = Duration::from_secs(600);
+/// Starting and stopping a container adds to a declared run time.
+const OVERRUN: Duration = Duration::from_secs(2);
+
+/// What is preempted as a whole: a task, or the tasks of a default executor.
+#[derive(Debug)]
+pub(in crate::core::demand) struct Occupant<'a> {
+    pub(in crate::core::demand) framework: &'a FrameworkId,
+    pub(in crate::core::demand) role: &'a Role,
+    pub(in crate::core::demand) tasks: Vec<&'a TaskId>,
+    pub(in crate::core::demand) resources: Resources,
+    pub(in crate::core::demand) policy: &'a TaskPolicy,
+    pub(in crate::core::demand) launched_at: Timestamp,
+    pub(in crate::core::demand) running: bool,
+    pub(in crate::core::demand) dying: bool,
+}
+
+impl Occupant<'_> {
+    pub(super) fn is_permanent(&self) -> bool {
+        self.policy.run_time == RunTime::Unlimited && !self.dying
+    }
+}
+
+/// How far an expected end can be trusted, best first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) enum Certainty {
+    #[default]
+    Declared,
+    Guessed,
+    MayNeverEnd,
+}
+
+/// When room is expected; better forecasts sort first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) struct Forecast {
+    pub(super) at: Timestamp,
+    pub(super) certainty: Certainty,
+    pub(super) n_awaited: usize,
+    latest_launch: Timestamp,
+}
+
+#[derive(Debug)]
+pub(in crate::core::demand) struct Host<'a> {
+    pub(super) id: &'a AgentId,
+    pub(super) total: &'a Resources,
+    /// Not used by a task or by a planned start.
+    pub(super) idle: Resources,
+    pub(super) occupants: Vec<Occupant<'a>>,
+    /// The start of its maintenance window.
+    pub(super) leaves_at: Option<Timestamp>,
+    /// What waiting units will take, and the part of it that is withheld from offers.
+    pub(super) claimed: Resources,
+    pub(super) withheld: Resources,
+    /// Backfilled tasks must end by then; `None`: a claim has no reliable start time.
+    pub(super) backfill_until: Option<Timestamp>,
+    /// What becomes free, earliest first.
+    releases: Vec<(Forecast, Resources)>,
+}
+
+impl<'a> Host<'a> {
+    pub(in crate::core::demand) fn new(
+        now: Timestamp,
+        id: &'a AgentId,
+        total: &'a Resources,
+        idle: Resources,
+        occupants: Vec<Occupant<'a>>,
+        leaves_at: Option<Timestamp>,
+    ) -> Self {
+        let releases = occupants.iter().filter_map(|occupant| {
+            let end = if occupant.dying {
+                Forecast {
+                    at: now,
+                    certainty: Certainty::Guessed,
+                    ..Forecast::default()
+                }
+            } else {
+                expected_end(now, occupant.launched_at, occupant.policy.run_time)?
+            };
+            Some((end, occupant.resources.unshared()))
+        });
+        let mut releases: Vec<_> = releases.collect();
+        releases.sort_by_key(|(end, _)| *end);
+        Self {
+            id,
+            total,
+            idle,
+            occupants,
+            leaves_at,
+            claimed: Resources::EMPTY,
+            withheld: Resources::EMPTY,
+            backfill_until: Some(Timestamp::MAX),
+            releases,
+        }
+    }
+
+    /// Plans a task that starts now.
+    pub(super) fn occupy(&mut self, now: Timestamp, resources: &Resources, run_time: RunTime) {
+        self.idle.subtract(resources);
+        if let Some(end) = expected_end(now, now, run_time) {
+            let at = self.releases.partition_point(|(other, _)| *other <= end);
+            self.releases.insert(at, (end, resources.clone()));
+        }
+    }
+
+    /// When `take` first succeeds on what earlier claims leave, and its result.
+    pub(super) fn forecast(
+        &self,
+        take: impl Fn(&Resources) -> Option<Resources>,
+    ) -> Option<(Forecast, Resources)> {
+        let (mut pool, mut forecast) = (self.idle.clone(), Forecast::default());
+        let mut releases = self.releases.iter();
+        loop {
+            if let Some(claim) = take(&pool.minus(&self.claimed)) {
+                return Some((forecast, claim));
+            }
+            let (end, resources) = releases.next()?;
+            pool.add(resources);
+            forecast = Forecast {
+                at: end.at,
+                certainty: forecast.certainty.max(end.certainty),
+                n_awaited: forecast.n_awaited + 1,
+                latest_launch: forecast.latest_launch.max(end.latest_launch),
+            };
+        }
+    }
+
+    /// The idle resources that a task may use without delaying any claim.
+    pub(super) fn backfill_room(&self, now: Timestamp, run_time: RunTime) -> Option<Resources> {
+        let until = self.backfill_until.filter(|_| !self.claimed.is_empty())?;
+        if matches!(run_time, RunTime::AtMost(time) if now + time <= until) {
+            return Some(self.idle.clone());
+        }
+        let in_time = self
+            .releases
+            .iter()
+            .filter(|(end, _)| end.at <= until && end.certainty == Certainty::Declared);
+        let uncovered = in_time.fold(self.claimed.clone(), |rest, (_, resources)| {
+            rest.minus(resources)
+        });
+        Some(self.idle.minus(&uncovered))
+    }
+
+    /// What is idle once every task that ends has ended.
+    pub(super) fn lasting_room(&self) -> Resources {
+        let mut pool = self.idle.clone();
+        self.releases
+            .iter()
+            .for_each(|(_, resources)| pool.add(resources));
+        pool
+    }
+
+    /// What is idle once the selected occupants are gone.
+    pub(super) fn idle_without(&self, is_gone: impl Fn(&Occupant<'_>) -> bool) -> Resources {
+        let mut pool = self.idle.clone();
+        for occupant in self.occupants.iter().filter(|occupant| is_gone(occupant)) {
+            pool.add(&occupant.resources);
+        }
+        pool
+    }
+}
+
+fn expected_end(now: Timestamp, launched_at: Timestamp, run_time: RunTime) -> Option<Forecast> {
+    let age = now.since(launched_at);
+    let (at, certainty) = match run_time {
+        RunTime::Unlimited => return None,
+        RunTime::AtMost(time) if age <= time + OVERRUN => (launched_at + time, Certainty::Declared),
+        RunTime::AtMost(_) | RunTime::Finite => (now + age.max(FINITE_GUESS), Certainty::Guessed),
+        RunTime::Unknown => (now + age.max(UNKNOWN_GUESS), Certainty::MayNeverEnd),
+    };
+    Some(Forecast {
+        at,
+        certainty,
+        n_awaited: 0,
+        latest_launch: launched_at,
+    })
+}

@@ -1,0 +1,179 @@
+//! Quota arithmetic on a hypothetical state of the cluster.
+
+use std::collections::BTreeMap;
+
+use allotment_allocator::Quota;
+use allotment_types::{Fixed, Name, Resources, Role};
+
+use crate::core::demand::is_within;
+
+/// Why a quota keeps a unit from starting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::core::demand) enum Blocked {
+    /// With the unit, `role` would consume `needed`, which exceeds its limit.
+    Limit { role: Role, needed: Resources },
+    /// The cluster is `short` of `name` after the unused guarantees, such as that of `role`.
+    Guarantees {
+        role: Role,
+        name: Name,
+        short: Fixed,
+    },
+}
+
+/// Consumption of unreserved resources.
+#[derive(Debug, Clone)]
+pub(in crate::core::demand) struct Ledger<'a> {
+    pub(in crate::core::demand) quotas: &'a BTreeMap<Role, Quota>,
+    /// Of each role with a quota, including the roles below it.
+    pub(in crate::core::demand) used: BTreeMap<Role, Resources>,
+    /// `free` less `promised` is available. Promises may exceed what is free.
+    pub(in crate::core::demand) free: Resources,
+    pub(in crate::core::demand) promised: Resources,
+}
+
+impl Ledger<'_> {
+    pub(super) fn charge(&mut self, role: &Role, amounts: &Resources) {
+        self.promised.add(amounts);
+        self.change_used(role, amounts, Resources::add);
+    }
+
+    pub(super) fn release(&mut self, role: &Role, amounts: &Resources) {
+        self.free.add(amounts);
+        self.change_used(role, amounts, Resources::subtract);
+    }
+
+    pub(in crate::core::demand) fn change_used(
+        &mut self,
+        role: &Role,
+        amounts: &Resources,
+        change: fn(&mut Resources, &Resources),
+    ) {
+        if self.used.is_empty() {
+            return;
+        }
+        for node in role.path() {
+            if let Some(used) = self.used.get_mut(&node) {
+                change(used, amounts);
+            }
+        }
+    }
+
+    /// The roles with a quota from the top down to `role`.
+    pub(super) fn path(&self, role: &Role) -> impl Iterator<Item = (Role, &Quota, &Resources)> {
+        role.path()
+            .filter_map(|node| Some((node.clone(), self.quotas.get(&node)?, self.used.get(&node)?)))
+    }
+
+    /// Whether the role, or one above it, has an unused guarantee.
+    pub(super) fn is_below_guarantee(&self, role: &Role) -> bool {
+        self.path(role).any(|(_, quota, used)| {
+            !quota.guarantees.is_empty()
+                && quota
+                    .guarantees
+                    .iter()
+                    .all(|(name, amount)| used.scalar(name) < *amount)
+        })
+    }
+
+    /// The deepest role whose guarantee covers `charge`, once `credit` has been released.
+    pub(super) fn covering(
+        &self,
+        role: &Role,
+        charge: &Resources,
+        credit: &Resources,
+    ) -> Option<Role> {
+        let covering = self
+            .path(role)
+            .filter(|(_, quota, used)| covers(quota, &used.minus(credit).plus(charge), charge));
+        covering.map(|(node, ..)| node).max()
+    }
+
+    pub(super) fn check_limits(&self, role: &Role, charge: &Resources) -> Result<(), Blocked> {
+        for (role, quota, used) in self.path(role) {
+            let needed = used.plus(charge);
+            if charge.scalars().any(|(name, _)| {
+                quota
+                    .limits
+                    .get(name)
+                    .is_some_and(|limit| needed.scalar(name) > *limit)
+            }) {
+                return Err(Blocked::Limit { role, needed });
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the unit leaves enough for the guarantees that `counts` selects.
+    pub(super) fn check_headroom(
+        &self,
+        role: &Role,
+        charge: &Resources,
+        credit: &Resources,
+        counts: impl Fn(&Role) -> bool,
+    ) -> Result<(), Blocked> {
+        for (name, more) in charge.minus(credit).scalars() {
+            let (before, _) = self.required(name, role, Fixed::ZERO, &counts);
+            let (after, owed) = self.required(name, role, more, &counts);
+            let needed = after.saturating_add(more);
+            let short = needed
+                .saturating_add(self.promised.scalar(name))
+                .saturating_sub(self.free.scalar(name));
+            if let Some(owed) = owed.filter(|_| needed > before && !short.is_zero()) {
+                return Err(Blocked::Guarantees {
+                    role: owed.clone(),
+                    name: name.clone(),
+                    short,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// The headroom that guarantees need when `role` uses `more`, and the role that lacks most.
+    fn required(
+        &self,
+        name: &Name,
+        role: &Role,
+        more: Fixed,
+        counts: impl Fn(&Role) -> bool,
+    ) -> (Fixed, Option<&Role>) {
+        let mut below: BTreeMap<Option<Role>, Fixed> = BTreeMap::new();
+        let mut neediest = (Fixed::ZERO, None);
+        // In reverse order a role comes before its ancestors.
+        for ((node, quota), used) in self.quotas.iter().zip(self.used.values()).rev() {
+            let used = used.scalar(name).saturating_add(if is_within(role, node) {
+                more
+            } else {
+                Fixed::ZERO
+            });
+            let lacks = quota
+                .guarantees
+                .get(name)
+                .filter(|_| counts(node))
+                .map_or(Fixed::ZERO, |all| all.saturating_sub(used));
+            if lacks > neediest.0 {
+                neediest = (lacks, Some(node));
+            }
+            let need = lacks.max(below.remove(&Some(node.clone())).unwrap_or_default());
+            if !need.is_zero() {
+                let parent = node
+                    .path()
+                    .filter(|above| above != node && self.quotas.contains_key(above))
+                    .max();
+                let sum = below.entry(parent).or_default();
+                *sum = sum.saturating_add(need);
+            }
+        }
+        (below.remove(&None).unwrap_or_default(), neediest.1)
+    }
+}
+
+/// Whether a task is within a guarantee, given the role's consumption with the task.
+pub(super) fn covers(quota: &Quota, used: &Resources, task: &Resources) -> bool {
+    let mut named = quota
+        .guarantees
+        .iter()
+        .filter(|(name, _)| !task.scalar(name).is_zero())
+        .peekable();
+    named.peek().is_some() && named.all(|(name, amount)| used.scalar(name) <= *amount)
+}

@@ -1,0 +1,420 @@
+//! The planner: a pure function from a snapshot and the current holds to a [`Plan`].
+//!
+//! It walks the waiting units in order. Each one starts, gets a hold, or is skipped. A new hold is
+//! tentative, and is kept only if something behind it would otherwise overtake it.
+//!
+//! - `order`: who is next. `serve`: the decision for one unit. `outcome`: its reason.
+//! - `search`, `host`: where a unit fits. `victims`: whom to preempt. `ledger`: quotas.
+//! - `budget`: how much may be reserved.
+
+mod budget;
+mod host;
+mod ledger;
+mod order;
+mod outcome;
+mod search;
+mod serve;
+mod victims;
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use allotment_allocator::{Allocator, PlanSettings, Restrictions};
+use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
+
+use super::{Entry, EntryId, Hold, Stage, quota_charge};
+pub(super) use host::{Host, Occupant};
+pub(super) use ledger::{Blocked, Ledger};
+pub(super) use order::Shares;
+pub(super) use outcome::{Cause, Outcome, Remedy};
+
+/// After this many evaluations of a task on an agent, a plan considers no further unit.
+const WORK_MAX: usize = 200_000;
+/// The most units of one entry in a plan. Further ones start on ordinary offers.
+const UNITS_MAX: u32 = 256;
+
+/// The cluster at one instant.
+#[derive(Debug)]
+pub(super) struct Snapshot<'a> {
+    pub(super) now: Timestamp,
+    pub(super) allocator: &'a dyn Allocator,
+    pub(super) preempt_after: Option<Duration>,
+    /// Roles whose guarantee is not lent out.
+    pub(super) unlent: &'a BTreeSet<Role>,
+    /// The agents that take tasks, ordered by id.
+    pub(super) hosts: Vec<Host<'a>>,
+    pub(super) entries: Vec<(&'a FrameworkId, &'a Role, &'a Entry)>,
+    /// Frameworks that take offers without a statement, and whether each used its last offer.
+    pub(super) unstated: Vec<(&'a FrameworkId, &'a Role, bool)>,
+    /// How many more occupants each disruption budget can lose.
+    pub(super) disruptions: BTreeMap<(&'a FrameworkId, &'a str), u32>,
+    pub(super) ledger: Ledger<'a>,
+    pub(super) shares: Shares<'a>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) holds: Vec<Hold>,
+    pub(super) timed_out: Vec<Hold>,
+    pub(super) victims: Vec<Victim>,
+    /// What waiting holds withhold.
+    pub(super) restrictions: Restrictions,
+    pub(super) outcomes: Vec<(EntryId, Outcome)>,
+    /// A new guaranteed hold must be planned ahead of the older holds.
+    pub(super) repeat: bool,
+    pub(super) work: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Victim {
+    pub(super) agent: AgentId,
+    pub(super) framework: FrameworkId,
+    pub(super) task: TaskId,
+    pub(super) for_role: Role,
+    pub(super) for_size: Resources,
+}
+
+/// An entry during planning.
+#[derive(Debug)]
+struct Line<'a> {
+    framework: &'a FrameworkId,
+    role: &'a Role,
+    entry: &'a Entry,
+    /// The amounts of one unit, and the part that counts against quotas.
+    size: Resources,
+    charge: Resources,
+    /// The running tasks that it replaces: their number and their quota charge.
+    n_replaced: u32,
+    credit: Resources,
+    n_planned: u32,
+    /// Planned tasks by shape and agent group; planned and running tasks by agent.
+    in_group: BTreeMap<(usize, usize), u32>,
+    on_host: BTreeMap<usize, u32>,
+    /// Of the current unit: the role whose guarantee covers it, and the agents held for it.
+    guarantee: Option<Role>,
+    held: BTreeSet<AgentId>,
+    /// A unit found no room now, so later ones will not either.
+    has_no_room: bool,
+    is_done: bool,
+    outcome: Outcome,
+}
+
+impl Line<'_> {
+    fn id(&self) -> EntryId {
+        EntryId {
+            framework: self.framework.clone(),
+            role: self.role.clone(),
+            key: self.entry.waiting.key.clone(),
+        }
+    }
+
+    fn has_more(&self) -> bool {
+        self.n_planned
+            < self
+                .entry
+                .waiting
+                .count
+                .min(self.entry.waiting.startable)
+                .min(UNITS_MAX)
+    }
+
+    fn is_replacement(&self) -> bool {
+        self.n_planned < self.n_replaced
+    }
+}
+
+#[derive(Debug)]
+struct Planner<'a> {
+    now: Timestamp,
+    allocator: &'a dyn Allocator,
+    settings: PlanSettings,
+    unlent: &'a BTreeSet<Role>,
+    preempt_after: Option<Duration>,
+    hosts: Vec<Host<'a>>,
+    disruptions: BTreeMap<(&'a FrameworkId, &'a str), u32>,
+    shares: Shares<'a>,
+    /// Consumption with all planned units; without the tentative ones; of tasks that are not
+    /// stopping; and of tasks that never end.
+    ledger: Ledger<'a>,
+    confirmed: Ledger<'a>,
+    surviving: Ledger<'a>,
+    permanent: Ledger<'a>,
+    /// Among frameworks without a statement: the last position, and the first of an eager one.
+    last_unstated: Option<Vec<u128>>,
+    first_eager: Option<Vec<u128>>,
+    accumulating: BTreeSet<AgentId>,
+    held_before: BTreeSet<AgentId>,
+    /// The units planned so far. The holds among the first `n_confirmed` are kept.
+    units: Vec<serve::Unit>,
+    n_confirmed: usize,
+    has_tentative: bool,
+    budget: budget::Budget<'a>,
+    work: Cell<usize>,
+    plan: Plan,
+}
+
+pub(super) fn plan(mut snapshot: Snapshot<'_>, mut holds: Vec<Hold>) -> Plan {
+    let entries = std::mem::take(&mut snapshot.entries);
+    let shares_before = snapshot.shares.clone();
+    let mut planner = Planner::new(snapshot, &holds);
+    let mut lines = planner.lines(entries);
+    let index: BTreeMap<EntryId, usize> = lines.iter().map(Line::id).zip(0..).collect();
+
+    holds.retain(|hold| index.contains_key(&hold.entry));
+    holds.sort_by_key(|hold| {
+        let is_due = hold.guaranteed && planner.is_due(&lines[index[&hold.entry]]);
+        (
+            !matches!(hold.stage, Stage::Offered(_)),
+            !hold.preempted,
+            !is_due,
+            !hold.guaranteed,
+        )
+    });
+    for hold in holds {
+        let line = &mut lines[index[&hold.entry]];
+        if line.has_more() {
+            planner.serve_held(line, hold);
+        }
+    }
+    planner.walk(&mut lines, |line| line.n_planned < line.entry.waiting.ahead);
+    planner.budget.is_closed = true;
+    planner.walk(&mut lines, |_| true);
+    planner.finish(lines, &shares_before)
+}
+
+impl<'a> Planner<'a> {
+    fn new(snapshot: Snapshot<'a>, holds: &[Hold]) -> Self {
+        let Snapshot {
+            now,
+            allocator,
+            preempt_after,
+            hosts,
+            unlent,
+            unstated,
+            disruptions,
+            ledger,
+            shares,
+            ..
+        } = snapshot;
+        let (mut surviving, mut permanent) = (ledger.clone(), ledger.clone());
+        let occupants = hosts.iter().flat_map(|host| &host.occupants);
+        for occupant in occupants
+            .clone()
+            .filter(|occupant| !ledger.quotas.is_empty() && !occupant.is_permanent())
+        {
+            let charge = quota_charge(&occupant.resources);
+            permanent.release(occupant.role, &charge);
+            if occupant.dying {
+                surviving.release(occupant.role, &charge);
+            }
+        }
+        let positions = unstated
+            .iter()
+            .map(|(framework, role, is_eager)| (shares.position(framework, role), *is_eager));
+        Self {
+            last_unstated: positions.clone().map(|(position, _)| position).max(),
+            first_eager: positions
+                .filter_map(|(position, is_eager)| is_eager.then_some(position))
+                .min(),
+            work: Cell::new(0),
+            plan: Plan {
+                work: 2 * (hosts.len() + occupants.count() + unstated.len() + ledger.quotas.len()),
+                ..Plan::default()
+            },
+            settings: allocator.plan_settings().unwrap_or_default(),
+            accumulating: allocator
+                .holes()
+                .into_iter()
+                .map(|hole| hole.agent)
+                .collect(),
+            held_before: holds
+                .iter()
+                .filter(|hold| hold.stage == Stage::Waiting)
+                .flat_map(|hold| &hold.claims)
+                .map(|claim| claim.agent.clone())
+                .collect(),
+            confirmed: ledger.clone(),
+            units: Vec::new(),
+            n_confirmed: 0,
+            has_tentative: false,
+            budget: budget::Budget::default(),
+            now,
+            allocator,
+            preempt_after,
+            hosts,
+            unlent,
+            disruptions,
+            shares,
+            ledger,
+            surviving,
+            permanent,
+        }
+    }
+
+    fn lines(&self, entries: Vec<(&'a FrameworkId, &'a Role, &'a Entry)>) -> Vec<Line<'a>> {
+        let with_reservations: Vec<&Host<'_>> = self
+            .hosts
+            .iter()
+            .filter(|host| {
+                !self.ledger.quotas.is_empty()
+                    && host
+                        .total
+                        .iter()
+                        .any(|(_, lot, _)| lot.reserved_for().is_some())
+            })
+            .collect();
+        let (mut lines, mut spread, mut replaced) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+        for (framework, role, entry) in entries {
+            let (mut size, mut charge) = (Resources::EMPTY, Resources::EMPTY);
+            for shape in &entry.waiting.shapes {
+                // Reserved resources count against the quota whether they are used or not.
+                let whole = quota_charge(&shape.resources);
+                let cheaper = with_reservations
+                    .iter()
+                    .filter_map(|host| Some(quota_charge(&shape.take(host.total, role)?)));
+                let least = cheaper.min_by_key(|charge| self.shares.dominant(charge));
+                self.spend(with_reservations.len() + shape.copies as usize);
+                for _ in 0..shape.copies {
+                    size.add(&whole);
+                    charge.add(least.as_ref().unwrap_or(&whole));
+                }
+            }
+            spread.extend(
+                entry
+                    .waiting
+                    .spread
+                    .then_some(((framework, &*entry.waiting.key), lines.len())),
+            );
+            replaced.extend(
+                entry
+                    .waiting
+                    .replaces
+                    .iter()
+                    .map(|task| ((framework, role, task), lines.len())),
+            );
+            lines.push(Line {
+                framework,
+                role,
+                entry,
+                size,
+                charge,
+                n_replaced: 0,
+                credit: Resources::EMPTY,
+                n_planned: 0,
+                in_group: BTreeMap::new(),
+                on_host: BTreeMap::new(),
+                guarantee: None,
+                held: BTreeSet::new(),
+                has_no_room: false,
+                is_done: false,
+                outcome: Outcome::default(),
+            });
+        }
+        for (at, host) in self.hosts.iter().enumerate() {
+            for occupant in &host.occupants {
+                if let Some(line) = occupant
+                    .tasks
+                    .iter()
+                    .find_map(|task| replaced.get(&(occupant.framework, occupant.role, *task)))
+                {
+                    lines[*line].n_replaced += 1;
+                    lines[*line].credit.add(&quota_charge(&occupant.resources));
+                } else if let Some(line) = occupant
+                    .policy
+                    .demand
+                    .as_deref()
+                    .and_then(|key| spread.get(&(occupant.framework, key)))
+                {
+                    *lines[*line].on_host.entry(at).or_default() += 1;
+                }
+            }
+        }
+        lines
+    }
+
+    /// Serves the units that `is_next` selects: replacements, then roles below their guarantee,
+    /// then by share. Each framework's own order is kept.
+    fn walk(&mut self, lines: &mut [Line<'a>], is_next: impl Fn(&Line<'a>) -> bool) {
+        let mut queues: BTreeMap<(&FrameworkId, &Role), VecDeque<usize>> = BTreeMap::new();
+        for (at, line) in lines.iter().enumerate() {
+            queues
+                .entry((line.framework, line.role))
+                .or_default()
+                .push_back(at);
+        }
+        while self.work.get() < WORK_MAX {
+            queues.retain(|_, queue| {
+                while queue
+                    .front()
+                    .map(|at| &lines[*at])
+                    .is_some_and(|line| line.is_done || !line.has_more() || !is_next(line))
+                {
+                    queue.pop_front();
+                }
+                !queue.is_empty()
+            });
+            self.spend(queues.len());
+            let heads = queues.values().filter_map(|queue| queue.front().copied());
+            let next = heads.min_by_key(|at| {
+                let line = &lines[*at];
+                (
+                    !line.is_replacement(),
+                    !self.ledger.is_below_guarantee(line.role),
+                    self.shares.position(line.framework, line.role),
+                    line.entry.since,
+                )
+            });
+            let Some(line) = next.map(|at| &mut lines[at]) else {
+                return;
+            };
+            let before = line.n_planned;
+            self.serve(line, None);
+            line.is_done |= line.n_planned == before;
+            if line.n_planned == UNITS_MAX {
+                self.budget.refuse(line);
+            }
+        }
+    }
+
+    fn finish(mut self, lines: Vec<Line<'a>>, shares_before: &Shares<'a>) -> Plan {
+        self.keep_confirmed();
+        let roles: BTreeSet<&Role> = lines
+            .iter()
+            .filter(|line| line.outcome.is_contending())
+            .map(|line| line.role)
+            .collect();
+        for mut line in lines {
+            if line.outcome.cause == Some(Cause::Queued)
+                && line.outcome.remedy == Remedy::None
+                && self.work.get() < WORK_MAX
+            {
+                self.spend(roles.len());
+                let weights = roles
+                    .iter()
+                    .filter_map(|rival| shares_before.weight_to_pass(line.role, rival, &line.size));
+                if let Some((role, weight)) = weights.max_by_key(|(_, weight)| *weight) {
+                    line.outcome.remedy = Remedy::Weight { role, weight };
+                }
+            }
+            self.plan.outcomes.push((line.id(), line.outcome));
+        }
+        self.plan.work += self.work.get();
+        self.plan
+    }
+
+    fn spend(&self, work: usize) {
+        self.work.set(self.work.get() + work);
+    }
+
+    fn host_index(&self, agent: &AgentId) -> Option<usize> {
+        self.hosts.binary_search_by(|host| host.id.cmp(agent)).ok()
+    }
+
+    /// Whether the entry has waited long enough to preempt.
+    fn is_due(&self, line: &Line<'_>) -> bool {
+        self.preempt_after
+            .zip(line.entry.starved_since)
+            .is_some_and(|(delay, since)| since + delay <= self.now)
+    }
+}

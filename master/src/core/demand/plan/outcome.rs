@@ -1,0 +1,59 @@
+//! What a plan found for one entry. `explain` turns it into text.
+
+use allotment_types::{AgentId, Role, Timestamp};
+
+use super::Blocked;
+
+#[derive(Debug, Clone, Default)]
+pub(in crate::core::demand) struct Outcome {
+    /// Of the first unit that cannot start.
+    pub(in crate::core::demand) cause: Option<Cause>,
+    pub(in crate::core::demand) remedy: Remedy,
+    /// Some unit fits now.
+    pub(in crate::core::demand) fits: bool,
+    /// Some unit within a guarantee cannot start.
+    pub(in crate::core::demand) is_starved: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::core::demand) enum Cause {
+    /// Room is reserved, with a start time if the awaited tasks declared theirs.
+    Reserved {
+        agent: AgentId,
+        n_awaited: usize,
+        by: Option<Timestamp>,
+    },
+    Preempting {
+        agent: AgentId,
+    },
+    /// It gets room in its turn.
+    Queued,
+    Quota(Blocked),
+    /// The quota would block it even after all tasks have ended that ever do.
+    ExceedsQuota(Blocked),
+    /// It would fit only if tasks ended that run indefinitely.
+    Occupied,
+    TooLarge,
+    NoAgent,
+    Declined,
+}
+
+/// A change of the sharing settings that helps, beside what the cause implies.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(in crate::core::demand) enum Remedy {
+    #[default]
+    None,
+    EnablePreemption,
+    AwaitPreemption,
+    Weight {
+        role: Role,
+        weight: u128,
+    },
+}
+
+impl Outcome {
+    /// Whether the entry takes resources as they become free.
+    pub(super) fn is_contending(&self) -> bool {
+        matches!(self.cause, Some(Cause::Queued | Cause::Reserved { .. }))
+    }
+}

@@ -1,0 +1,238 @@
+//! Finding agents for one unit: now, or once tasks have ended.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::time::Duration;
+
+use allotment_proto::policy::RunTime;
+use allotment_types::{Name, Resources};
+
+use super::host::{Forecast, Host};
+use super::{Line, Planner};
+use crate::core::demand::Claim;
+
+/// Tasks that may never end are not planned on an agent this close to its maintenance window.
+const MAINTENANCE_MARGIN: Duration = Duration::from_secs(180);
+
+/// The place of one task.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Slot {
+    pub(super) host: usize,
+    pub(super) shape: usize,
+    pub(super) claim: Resources,
+    pub(super) forecast: Forecast,
+    pub(super) is_backfill: bool,
+    /// Indexes of the host's occupants.
+    pub(super) victims: Vec<usize>,
+    /// Another agent would have done, too.
+    pub(super) had_choice: bool,
+}
+
+impl Slot {
+    pub(super) fn of(claim: Resources) -> Self {
+        Self {
+            claim,
+            ..Self::default()
+        }
+    }
+}
+
+/// One task considered on one agent.
+pub(super) struct Candidate<'c, 'a> {
+    pub(super) at: usize,
+    pub(super) host: &'c Host<'a>,
+    /// What the task would take from a pool, after the unit's earlier tasks on this agent.
+    pub(super) take: &'c dyn Fn(&Resources) -> Option<Resources>,
+    pub(super) earlier: &'c [Slot],
+    /// With `spread`: the entry's tasks in the agent's group, and on the agent.
+    pub(super) crowding: (u32, u32),
+}
+
+impl<'a> Planner<'a> {
+    /// Places every task of a unit where `judge` gives the lowest cost, or none of them. A
+    /// non-empty `pinned` fixes each task's agent.
+    pub(super) fn search<C: Ord>(
+        &self,
+        line: &Line<'a>,
+        pinned: &[Claim],
+        judge: impl Fn(&Candidate<'_, 'a>) -> Option<(C, Slot)>,
+    ) -> Option<Vec<Slot>> {
+        let waiting = &line.entry.waiting;
+        let mut slots: Vec<Slot> = Vec::new();
+        let mut on_host: BTreeMap<usize, (u32, Resources)> = BTreeMap::new();
+        for (index, shape) in waiting.hardest_first() {
+            let mut in_group: BTreeMap<usize, u32> = BTreeMap::new();
+            // Costs in the heap may be stale; the cheapest is evaluated again before it is used.
+            let mut heap = BinaryHeap::new();
+            for copy in 0..shape.copies {
+                let evaluate = |at: usize| {
+                    self.spend(1);
+                    let host = &self.hosts[at];
+                    let (group, (capacity, running)) = match &shape.eligible {
+                        Some(eligible) => eligible
+                            .group_of
+                            .get(host.id)
+                            .map(|group| (*group, eligible.groups[*group]))?,
+                        None => (0, (u32::MAX, 0)),
+                    };
+                    let planned = line.in_group.get(&(index, group)).unwrap_or(&0)
+                        + in_group.get(&group).unwrap_or(&0);
+                    if planned >= capacity || !self.stays(line, host) {
+                        return None;
+                    }
+                    let (n_here, taken) = on_host.get(&at).cloned().unwrap_or_default();
+                    let has_groups = shape
+                        .eligible
+                        .as_ref()
+                        .is_some_and(|eligible| eligible.groups.len() > 1);
+                    let crowding = (
+                        if has_groups {
+                            running.saturating_add(planned)
+                        } else {
+                            0
+                        },
+                        n_here + line.on_host.get(&at).unwrap_or(&0),
+                    );
+                    let (cost, slot) = judge(&Candidate {
+                        at,
+                        host,
+                        take: &|pool| shape.take(&pool.minus(&taken), line.role),
+                        earlier: &slots,
+                        crowding: if waiting.spread { crowding } else { (0, 0) },
+                    })?;
+                    let is_open = self.allocator.may_offer(line.framework, line.role, host.id);
+                    is_open.then_some((
+                        cost,
+                        group,
+                        Slot {
+                            host: at,
+                            shape: index,
+                            ..slot
+                        },
+                    ))
+                };
+                let (group, slot) = if pinned.is_empty() {
+                    if copy == 0 {
+                        heap.extend(
+                            (0..self.hosts.len())
+                                .filter_map(|at| Some(Reverse((evaluate(at)?.0, at)))),
+                        );
+                    }
+                    loop {
+                        let Reverse((stale, at)) = heap.pop()?;
+                        let Some((cost, group, slot)) = evaluate(at) else {
+                            continue;
+                        };
+                        let (is_best, had_choice) = (cost <= stale, !heap.is_empty());
+                        heap.push(Reverse((cost, at)));
+                        if is_best {
+                            break (group, Slot { had_choice, ..slot });
+                        }
+                    }
+                } else {
+                    let (_, group, slot) =
+                        evaluate(self.host_index(&pinned.get(slots.len())?.agent)?)?;
+                    (group, slot)
+                };
+                *in_group.entry(group).or_default() += 1;
+                let here = on_host.entry(slot.host).or_default();
+                *here = (here.0 + 1, here.1.plus(&slot.claim));
+                slots.push(slot);
+            }
+        }
+        Some(slots)
+    }
+
+    /// Whether neither maintenance nor a recent decline rules the agent out.
+    fn stays(&self, line: &Line<'_>, host: &Host<'_>) -> bool {
+        let needed = match line.entry.waiting.run_time {
+            RunTime::AtMost(time) => Some(time),
+            RunTime::Finite => None,
+            RunTime::Unknown | RunTime::Unlimited => Some(MAINTENANCE_MARGIN),
+        };
+        host.leaves_at
+            .zip(needed)
+            .is_none_or(|(at, needed)| self.now + needed <= at)
+            && !line.entry.declined.contains_key(host.id)
+    }
+
+    /// Where the unit can start now. The tightest fit leaves large gaps for large tasks.
+    pub(super) fn search_now(&self, line: &Line<'a>, pinned: &[Claim]) -> Option<Vec<Slot>> {
+        self.search(line, pinned, |candidate| {
+            let host = candidate.host;
+            (candidate.take)(&host.idle)?;
+            let slot = (candidate.take)(&host.idle.minus(&host.claimed))
+                .map(Slot::of)
+                .or_else(|| {
+                    let room = host.backfill_room(self.now, line.entry.waiting.run_time)?;
+                    Some(Slot {
+                        is_backfill: true,
+                        ..Slot::of((candidate.take)(&room)?)
+                    })
+                })?;
+            let wastes_gpus = slot.claim.scalar(&Name::GPUS).is_zero()
+                && !host.idle.scalar(&Name::GPUS).is_zero();
+            // Reserved agents are the best place for backfill and the worst for anything else.
+            let intrudes = !slot.is_backfill
+                && self.held_before.contains(host.id)
+                && !line.held.contains(host.id);
+            let tightness = if line.entry.waiting.spread {
+                u64::MAX - host.idle.cpus().thousandths()
+            } else {
+                host.idle.cpus().thousandths()
+            };
+            let cost = (
+                !line.held.contains(host.id),
+                wastes_gpus,
+                intrudes,
+                candidate.crowding,
+                !slot.is_backfill,
+                tightness,
+            );
+            self.may_claim(line, host).then_some((cost, slot))
+        })
+    }
+
+    /// Where the unit is expected to fit first.
+    pub(super) fn search_later(
+        &self,
+        line: &Line<'a>,
+        pinned: &[Claim],
+        allows: impl Fn(&Host<'a>) -> bool,
+    ) -> Option<Vec<Slot>> {
+        self.search(line, pinned, |candidate| {
+            let host = candidate.host;
+            if !self.may_claim(line, host)
+                || !allows(host)
+                || line.entry.timed_out.contains_key(&Some(host.id.clone()))
+            {
+                return None;
+            }
+            self.spend(host.occupants.len() / 4);
+            let (forecast, claim) = host.forecast(candidate.take)?;
+            let cost = (forecast.at, candidate.crowding, forecast);
+            Some((
+                cost,
+                Slot {
+                    forecast,
+                    ..Slot::of(claim)
+                },
+            ))
+        })
+    }
+
+    /// Whether the unit would fit if each agent had `pool` free.
+    pub(super) fn would_fit(&self, line: &Line<'a>, pool: impl Fn(&Host<'a>) -> Resources) -> bool {
+        self.search(line, &[], |candidate| {
+            Some(((), Slot::of((candidate.take)(&pool(candidate.host))?)))
+        })
+        .is_some()
+    }
+
+    /// What the allocation module accumulates for other frameworks yields only to guarantees.
+    fn may_claim(&self, line: &Line<'_>, host: &Host<'_>) -> bool {
+        line.guarantee.is_some()
+            || !self.accumulating.contains(host.id)
+            || line.held.contains(host.id)
+    }
+}

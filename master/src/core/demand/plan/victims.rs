@@ -1,0 +1,202 @@
+//! Choosing the tasks to preempt for a guaranteed unit.
+
+use std::collections::BTreeMap;
+
+use allotment_types::{FrameworkId, Resources, Role};
+
+use super::host::Occupant;
+use super::ledger::covers;
+use super::search::{Candidate, Slot};
+use super::{Line, Planner, Victim};
+use crate::core::demand::{Claim, is_within, quota_charge};
+
+/// The harm of a preemption; less harm sorts first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+struct Harm {
+    /// The victim is partly within its role's guarantee.
+    straddles_guarantee: bool,
+    /// `None` for a revocable task.
+    priority: Option<i32>,
+    /// Dominant share times milliseconds run.
+    lost_work: u128,
+}
+
+/// What the victims chosen so far take from their roles and disruption budgets.
+#[derive(Debug, Default)]
+struct Losses<'a> {
+    roles: BTreeMap<Role, Resources>,
+    budgets: BTreeMap<(&'a FrameworkId, &'a str), u32>,
+}
+
+impl<'a> Losses<'a> {
+    fn add(&mut self, victim: &Occupant<'a>) {
+        for node in victim.role.path() {
+            self.roles
+                .entry(node)
+                .or_default()
+                .add(&quota_charge(&victim.resources));
+        }
+        if let Some(budget) = &victim.policy.budget {
+            *self.budgets.entry((victim.framework, budget)).or_default() += 1;
+        }
+    }
+}
+
+impl<'a> Planner<'a> {
+    /// Where the unit fits with the least harm. Tasks that are already stopping count as gone.
+    pub(super) fn search_victims(&self, line: &Line<'a>, pinned: &[Claim]) -> Option<Vec<Slot>> {
+        self.search(line, pinned, |candidate| {
+            let (harm, slot) = self.victims_on(line, candidate)?;
+            Some((
+                (
+                    !slot.victims.is_empty(),
+                    harm.straddles_guarantee,
+                    harm.priority,
+                    candidate.crowding,
+                    harm.lost_work,
+                ),
+                slot,
+            ))
+        })
+    }
+
+    fn victims_on(&self, line: &Line<'a>, candidate: &Candidate<'_, 'a>) -> Option<(Harm, Slot)> {
+        let host = candidate.host;
+        let needs = (candidate.take)(host.total)?;
+        self.spend(host.occupants.len() + candidate.earlier.len());
+        let mut pool = host.idle_without(|occupant| occupant.dying);
+        let (mut losses, mut gone, mut demanded) =
+            (Losses::default(), Vec::new(), needs.plus(&host.claimed));
+        for slot in candidate.earlier {
+            slot.victims
+                .iter()
+                .for_each(|at| losses.add(&self.hosts[slot.host].occupants[*at]));
+            if slot.host == candidate.at {
+                gone.extend(&slot.victims);
+                demanded.add(&slot.claim);
+            }
+        }
+        gone.iter()
+            .for_each(|at: &usize| pool.add(&host.occupants[*at].resources));
+        let take = |pool: &Resources| (candidate.take)(&pool.minus(&host.claimed));
+        let others = host
+            .occupants
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| !gone.contains(at));
+        let mut others: Vec<_> = others
+            .filter_map(|(at, occupant)| Some((self.harm(line, occupant, &losses)?, at)))
+            .collect();
+        others.sort_unstable();
+
+        let mut chosen: Vec<(Harm, usize)> = Vec::new();
+        for (_, at) in others {
+            if take(&pool).is_some() {
+                break;
+            }
+            let occupant = &host.occupants[at];
+            let helps = demanded
+                .minus(&pool)
+                .iter()
+                .any(|(name, ..)| occupant.resources.iter().any(|(held, ..)| held == name));
+            if let Some(harm) = self.harm(line, occupant, &losses).filter(|_| helps) {
+                losses.add(occupant);
+                pool.add(&occupant.resources);
+                chosen.push((harm, at));
+            }
+        }
+        // A large victim can make smaller ones unnecessary.
+        for index in (0..chosen.len()).rev() {
+            let without = pool.minus(&host.occupants[chosen[index].1].resources);
+            if take(&without).is_some() {
+                pool = without;
+                chosen.remove(index);
+            }
+        }
+        let harm = chosen.iter().fold(Harm::default(), |sum, (harm, _)| Harm {
+            straddles_guarantee: sum.straddles_guarantee || harm.straddles_guarantee,
+            priority: sum.priority.max(harm.priority),
+            lost_work: sum.lost_work + harm.lost_work,
+        });
+        Some((
+            harm,
+            Slot {
+                victims: chosen.into_iter().map(|(_, at)| at).collect(),
+                ..Slot::of(take(&pool)?)
+            },
+        ))
+    }
+
+    /// The harm of preempting an occupant for this entry; `None`: it must not be preempted.
+    fn harm(&self, line: &Line<'a>, occupant: &Occupant<'a>, losses: &Losses<'a>) -> Option<Harm> {
+        if occupant.dying || is_within(occupant.role, line.guarantee.as_ref().unwrap_or(line.role))
+        {
+            return None;
+        }
+        if let Some(budget) = occupant.policy.budget.as_deref() {
+            let key = (occupant.framework, budget);
+            if self.disruptions.get(&key).unwrap_or(&0) <= losses.budgets.get(&key).unwrap_or(&0) {
+                return None;
+            }
+        }
+        let is_revocable = occupant
+            .resources
+            .iter()
+            .any(|(_, lot, _)| lot.is_revocable());
+        let charge = quota_charge(&occupant.resources);
+        let mut straddles_guarantee = false;
+        for (node, quota, used) in self
+            .surviving
+            .path(occupant.role)
+            .filter(|(node, ..)| !is_revocable && !is_within(line.role, node))
+        {
+            let used = losses
+                .roles
+                .get(&node)
+                .map_or_else(|| used.clone(), |lost| used.minus(lost));
+            if covers(quota, &used, &charge) {
+                return None;
+            }
+            let left = used.minus(&charge);
+            straddles_guarantee |= charge.scalars().any(|(name, _)| {
+                quota
+                    .guarantees
+                    .get(name)
+                    .is_some_and(|amount| left.scalar(name) < *amount)
+            });
+        }
+        Some(Harm {
+            straddles_guarantee,
+            priority: (!is_revocable).then_some(occupant.policy.priority),
+            lost_work: self.shares.dominant(&occupant.resources)
+                * (1 + self.now.since(occupant.launched_at).as_millis()),
+        })
+    }
+
+    pub(super) fn preempt(&mut self, line: &Line<'a>, slots: &[Slot]) {
+        for slot in slots {
+            let host = &mut self.hosts[slot.host];
+            for at in &slot.victims {
+                let occupant = &mut host.occupants[*at];
+                occupant.dying = true;
+                self.surviving
+                    .release(occupant.role, &quota_charge(&occupant.resources));
+                let budget = occupant.policy.budget.as_deref();
+                if let Some(left) = budget
+                    .and_then(|budget| self.disruptions.get_mut(&(occupant.framework, budget)))
+                {
+                    *left = left.saturating_sub(1);
+                }
+                self.plan
+                    .victims
+                    .extend(occupant.tasks.iter().map(|task| Victim {
+                        agent: host.id.clone(),
+                        framework: occupant.framework.clone(),
+                        task: (*task).clone(),
+                        for_role: line.role.clone(),
+                        for_size: line.size.clone(),
+                    }));
+            }
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! The master's state as the planner's input.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_proto::mesos::TaskState;
+use allotment_proto::policy::{RunTime, TaskPolicy};
+use allotment_types::{ExecutorId, FrameworkId, Resources, Role};
+
+use super::plan::{Host, Ledger, Occupant, Shares, Snapshot};
+use super::{Entry, quota_charge};
+use crate::core::agents::agent::Agent;
+use crate::core::{Core, Tally};
+
+/// The policy of a task without labels.
+static UNLABELLED: TaskPolicy = TaskPolicy {
+    priority: 0,
+    run_time: RunTime::Unknown,
+    demand: None,
+    budget: None,
+};
+/// The same under `protect_unlabelled`: a budget that nobody stated allows no preemption.
+static PROTECTED: TaskPolicy = TaskPolicy {
+    priority: 0,
+    run_time: RunTime::Unlimited,
+    demand: None,
+    budget: Some(String::new()),
+};
+
+impl Core {
+    /// The entries that wait in roles that take offers.
+    pub(super) fn active_entries(&self) -> impl Iterator<Item = (&FrameworkId, &Role, &Entry)> {
+        self.demand.entries().filter(|(id, role, entry)| {
+            entry.waiting.count > 0
+                && self.frameworks.get(*id).is_some_and(|framework| {
+                    framework.roles.contains(*role) && !framework.suppressed.contains(*role)
+                })
+        })
+    }
+
+    /// `None` when there is nothing to plan.
+    pub(super) fn snapshot(&self) -> Option<Snapshot<'_>> {
+        let (now, preempt_after) = (self.out.now, self.demand.preempt_after);
+        let frameworks = &self.demand.frameworks;
+        if self.recovery.is_some()
+            || (preempt_after.is_none() && !frameworks.values().any(|stated| stated.listens))
+        {
+            return None;
+        }
+        let entries: Vec<_> = self
+            .active_entries()
+            .filter(|(.., entry)| preempt_after.is_some() || !entry.waiting.preemption_only)
+            .collect();
+        if entries.is_empty() {
+            return None;
+        }
+        let (mut hosts, mut total, mut ledger) = (Vec::new(), Tally::default(), self.ledger());
+        let mut disruptions: BTreeMap<(&FrameworkId, &str), u32> = BTreeMap::new();
+        for agent in self.agents.values().filter(|agent| agent.is_offerable()) {
+            let (idle, occupants) = (
+                agent.total.minus(&agent.allocated).unshared(),
+                self.occupants(agent),
+            );
+            total.add(&agent.total);
+            if !ledger.quotas.is_empty() {
+                ledger.free.add(&quota_charge(&idle));
+            }
+            for occupant in occupants
+                .iter()
+                .filter(|occupant| occupant.running && !occupant.dying)
+            {
+                if let Some(budget) = &occupant.policy.budget {
+                    *disruptions.entry((occupant.framework, budget)).or_default() += 1;
+                }
+            }
+            let leaves_at = agent.maintenance.unavailability.map(|window| window.start);
+            hosts.push(Host::new(
+                now,
+                &agent.id,
+                &agent.total,
+                idle,
+                occupants,
+                leaves_at,
+            ));
+        }
+        for ((framework, budget), running) in &mut disruptions {
+            let minimum = frameworks
+                .get(*framework)
+                .and_then(|stated| stated.budgets.get(*budget));
+            *running = minimum.map_or(0, |minimum| running.saturating_sub(*minimum));
+        }
+        let excluded = self
+            .allocator
+            .plan_settings()
+            .unwrap_or_default()
+            .share_excluded;
+        let mut shares = Shares::new(
+            total
+                .to_resources()
+                .filter(|name, _| !excluded.contains(name)),
+            &self.shares.weights,
+        );
+        let mut unstated = Vec::new();
+        for (id, framework) in &self.frameworks {
+            for (role, held) in &framework.held {
+                shares.add(id, role, &held.allocated.to_resources());
+            }
+            if framework.conn().is_some()
+                && !frameworks.get(id).is_some_and(|stated| stated.listens)
+            {
+                unstated.extend(
+                    framework
+                        .roles
+                        .difference(&framework.suppressed)
+                        .map(|role| (id, role, framework.used_last_offer)),
+                );
+            }
+        }
+        Some(Snapshot {
+            now,
+            allocator: &*self.allocator,
+            preempt_after,
+            hosts,
+            unlent: &self.demand.restrictions.unlent,
+            entries,
+            unstated,
+            disruptions,
+            ledger,
+            shares,
+        })
+    }
+
+    /// The guaranteed roles of frameworks that state no demand, and so could not reclaim a loan.
+    pub(super) fn unlent_roles(&self) -> BTreeSet<Role> {
+        if self.shares.quotas.is_empty() {
+            return BTreeSet::new();
+        }
+        let is_guaranteed = |role: &Role| {
+            self.shares
+                .quotas
+                .get(role)
+                .is_some_and(|quota| !quota.guarantees.is_empty())
+        };
+        let silent = self.frameworks.values().filter(|framework| {
+            framework.conn().is_some() && !self.demand.frameworks.contains_key(&framework.id)
+        });
+        silent
+            .flat_map(|framework| &framework.roles)
+            .filter_map(|role| role.path().filter(is_guaranteed).max())
+            .collect()
+    }
+
+    /// Consumption without outstanding offers.
+    fn ledger(&self) -> Ledger<'_> {
+        let quotas = &self.shares.quotas;
+        let consumed = |role: &Role| {
+            self.allocator
+                .consumed(role)
+                .into_iter()
+                .fold(Resources::EMPTY, |sum, (name, amount)| {
+                    sum.with_scalar(name, amount)
+                })
+        };
+        let used = quotas
+            .keys()
+            .map(|role| (role.clone(), consumed(role)))
+            .collect();
+        let mut ledger = Ledger {
+            quotas,
+            used,
+            free: Resources::EMPTY,
+            promised: Resources::EMPTY,
+        };
+        for (_, offer) in self.offers.iter().filter(|_| !quotas.is_empty()) {
+            ledger.change_used(
+                &offer.grant.role,
+                &quota_charge(&offer.grant.resources),
+                Resources::subtract,
+            );
+        }
+        ledger
+    }
+
+    fn occupants<'a>(&'a self, agent: &'a Agent) -> Vec<Occupant<'a>> {
+        let mut occupants: Vec<Occupant<'a>> = Vec::with_capacity(agent.tasks.len());
+        let mut groups: BTreeMap<&(FrameworkId, ExecutorId), usize> = BTreeMap::new();
+        for (framework, id) in &agent.tasks {
+            let task = self
+                .frameworks
+                .get(framework)
+                .and_then(|framework| framework.tasks.get(id));
+            let Some(task) = task.filter(|task| task.holds) else {
+                continue;
+            };
+            let mut resources = task.grant.resources.clone();
+            let executor = task.executor.as_ref().and_then(|executor| {
+                agent
+                    .executors
+                    .get_key_value(&(framework.clone(), executor.clone()))
+            });
+            if let Some((key, executor)) =
+                executor.filter(|(_, executor)| executor.info.command.is_none())
+            {
+                if let Some(group) = groups.get(key).map(|at| &mut occupants[*at]) {
+                    group.tasks.push(id);
+                    group.resources.add(&resources);
+                    group.policy = task
+                        .policy
+                        .as_deref()
+                        .filter(|policy| policy.demand.is_some())
+                        .unwrap_or(group.policy);
+                    continue;
+                }
+                groups.insert(key, occupants.len());
+                resources.add(&executor.grant.resources);
+            }
+            let policy = task.policy.as_deref().unwrap_or_else(|| {
+                if self
+                    .demand
+                    .frameworks
+                    .get(framework)
+                    .is_some_and(|stated| stated.protect_unlabelled)
+                {
+                    &PROTECTED
+                } else {
+                    &UNLABELLED
+                }
+            });
+            occupants.push(Occupant {
+                framework,
+                role: &task.grant.role,
+                tasks: vec![id],
+                resources,
+                policy,
+                launched_at: task.launched_at,
+                running: task.state == TaskState::TaskRunning,
+                dying: task.kill.is_some() || task.state == TaskState::TaskKilling,
+            });
+        }
+        occupants
+    }
+}

@@ -1,0 +1,230 @@
+//! Demand statements, read from the wire and validated.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use allotment_allocator::Amounts;
+use allotment_proto::policy::{KEY_LEN_MAX, RunTime};
+use allotment_proto::{allot, convert};
+use allotment_types::resources::carve;
+use allotment_types::{AgentId, Name, Ranges, Resources, Role, TaskId};
+
+use crate::core::offers::accept::truncated;
+
+/// The most entries of one statement.
+pub(super) const ENTRIES_MAX: usize = 100;
+/// The most shapes and tasks of one all-or-nothing unit.
+const SHAPES_MAX: usize = 100;
+const TASKS_MAX: u64 = 10_000;
+
+/// Identical units that wait; `plan.proto` describes the fields.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Waiting {
+    pub(super) key: Arc<str>,
+    pub(super) shapes: Vec<Shape>,
+    pub(super) count: u32,
+    pub(super) ahead: u32,
+    pub(super) startable: u32,
+    pub(super) priority: i32,
+    pub(super) run_time: RunTime,
+    pub(super) protected: bool,
+    pub(super) spread: bool,
+    pub(super) volumes: bool,
+    pub(super) replaces: BTreeSet<TaskId>,
+    /// The allocation module reserves for it, and the planner only preempts.
+    pub(super) preemption_only: bool,
+    /// It comes from a `Demand`.
+    pub(super) is_demand: bool,
+}
+
+/// One kind of task in a unit.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Shape {
+    pub(super) resources: Resources,
+    pub(super) any_ports: usize,
+    pub(super) copies: u32,
+    pub(super) eligible: Option<Arc<Eligible>>,
+    pub(super) reserved: Option<bool>,
+}
+
+/// The agents that a task may use.
+#[derive(Debug, Default)]
+pub(super) struct Eligible {
+    /// The index into `groups` of each agent.
+    pub(super) group_of: BTreeMap<AgentId, usize>,
+    /// How many more tasks each group takes, and how many it runs.
+    pub(super) groups: Vec<(u32, u32)>,
+}
+
+impl Waiting {
+    /// Reads an entry; `previous` is the one with the same key in the last statement.
+    pub(super) fn read(
+        wire: &allot::WaitingTasks,
+        previous: Option<&Self>,
+    ) -> Result<Self, String> {
+        let context = |problem: String| format!("demand {:?}: {problem}", truncated(&wire.key));
+        if !(1..=KEY_LEN_MAX).contains(&wire.key.len()) {
+            return Err(context(format!("use a key of 1 to {KEY_LEN_MAX} bytes")));
+        }
+        let n_tasks: u64 = wire
+            .tasks
+            .iter()
+            .map(|shape| u64::from(shape.copies()))
+            .sum();
+        if wire.tasks.len() > SHAPES_MAX || !(1..=TASKS_MAX).contains(&n_tasks) {
+            return Err(context(format!(
+                "a unit has {n_tasks} tasks in {} shapes; use 1 to {TASKS_MAX} tasks in at most {SHAPES_MAX} shapes",
+                wire.tasks.len()
+            )));
+        }
+        let shapes = wire.tasks.iter().enumerate().map(|(at, shape)| {
+            Shape::read(shape, previous.and_then(|previous| previous.shapes.get(at)))
+        });
+        let replaces = wire
+            .replaces
+            .iter()
+            .map(|id| TaskId::parse(id).map_err(|error| error.to_string()));
+        let run_time = wire.run_time.as_deref().map(RunTime::parse).transpose();
+        Ok(Self {
+            key: wire.key.as_str().into(),
+            shapes: shapes.collect::<Result<_, _>>().map_err(context)?,
+            count: wire.count,
+            ahead: wire.ahead.unwrap_or(u32::MAX),
+            startable: wire.startable.unwrap_or(u32::MAX),
+            priority: wire.priority(),
+            run_time: run_time.map_err(context)?.unwrap_or_default(),
+            protected: wire.protected(),
+            spread: wire.spread(),
+            volumes: wire.volumes(),
+            replaces: replaces.collect::<Result<_, _>>().map_err(context)?,
+            preemption_only: false,
+            is_demand: false,
+        })
+    }
+
+    /// The entry for a `Pending` or `Demand`, which state only a size and a count.
+    pub(super) fn of_bundle(bundle: &Amounts, count: u32) -> Self {
+        let mut shape = Shape {
+            copies: 1,
+            ..Shape::default()
+        };
+        for (name, amount) in bundle {
+            if *name == Name::PORTS {
+                shape.any_ports = usize::try_from(amount.whole()).unwrap_or(usize::MAX);
+            } else {
+                shape.resources = shape.resources.with_scalar(name.clone(), *amount);
+            }
+        }
+        Self {
+            key: format!("{}; {} ports", shape.resources, shape.any_ports).into(),
+            shapes: vec![shape],
+            count,
+            ahead: u32::MAX,
+            startable: u32::MAX,
+            preemption_only: true,
+            ..Self::default()
+        }
+    }
+
+    /// The number of tasks in one unit.
+    pub(super) fn n_tasks(&self) -> u32 {
+        self.shapes.iter().map(|shape| shape.copies).sum()
+    }
+
+    /// The shapes with their indexes, hardest to place first.
+    pub(super) fn hardest_first(&self) -> Vec<(usize, &Shape)> {
+        let mut shapes: Vec<_> = self.shapes.iter().enumerate().collect();
+        shapes.sort_by_key(|(_, shape)| {
+            let choice = shape
+                .eligible
+                .as_ref()
+                .map_or(usize::MAX, |eligible| eligible.group_of.len());
+            (
+                choice,
+                Reverse((shape.resources.cpus(), shape.resources.mem())),
+            )
+        });
+        shapes
+    }
+}
+
+impl Shape {
+    fn read(wire: &allot::TaskShape, previous: Option<&Self>) -> Result<Self, String> {
+        let resources =
+            convert::resources_from_wire(&wire.resources).map_err(|error| error.to_string())?;
+        if resources.is_empty() || resources != resources.plain() {
+            return Err(format!(
+                "a task needs {}; state plain amounts above zero",
+                truncated(&resources.to_string())
+            ));
+        }
+        let eligible = match &wire.eligible {
+            None => None,
+            Some(eligible) if eligible.unchanged() => {
+                let previous = previous.and_then(|shape| shape.eligible.clone());
+                // A statement made for an earlier connection; a complete one follows it.
+                Some(previous.unwrap_or_default())
+            }
+            Some(eligible) => Some(Arc::new(Eligible::read(eligible)?)),
+        };
+        Ok(Self {
+            resources,
+            any_ports: wire.any_ports() as usize,
+            copies: wire.copies(),
+            eligible,
+            reserved: wire.reserved,
+        })
+    }
+
+    /// What one task would take from `pool` in `role`; `None` when it does not fit.
+    pub(super) fn take(&self, pool: &Resources, role: &Role) -> Option<Resources> {
+        if self
+            .resources
+            .scalars()
+            .any(|(name, amount)| pool.scalar(name) < amount)
+        {
+            return None;
+        }
+        let mut open = pool.filter(|_, lot| {
+            lot.is_open_to(role)
+                && self
+                    .reserved
+                    .is_none_or(|wanted| wanted == lot.reserved_for().is_some())
+        });
+        let mut needed = self.resources.clone();
+        if self.any_ports > 0 {
+            let usable = Ranges::new([(1, u16::MAX.into())]).difference(&needed.ports());
+            let free = usable.difference(&usable.difference(&open.ports()));
+            if free.count() < self.any_ports as u64 {
+                return None;
+            }
+            let chosen = Ranges::new(free.numbers().take(self.any_ports).map(|port| (port, port)));
+            needed.add(&Resources::EMPTY.with_ranges(Name::PORTS, chosen));
+        }
+        if open.iter().all(|(_, lot, _)| lot.is_plain()) {
+            return open.contains(&needed).then_some(needed);
+        }
+        carve(&mut open, &needed)
+    }
+}
+
+impl Eligible {
+    fn read(wire: &allot::EligibleAgents) -> Result<Self, String> {
+        let mut eligible = Self::default();
+        for (at, group) in wire.groups.iter().enumerate() {
+            eligible
+                .groups
+                .push((group.capacity.unwrap_or(u32::MAX), group.running()));
+            for agent in &group.agents {
+                let id = AgentId::parse(agent).map_err(|error| error.to_string())?;
+                if eligible.group_of.insert(id, at).is_some() {
+                    return Err(format!(
+                        "agent {agent} is listed twice; put it in one group"
+                    ));
+                }
+            }
+        }
+        Ok(eligible)
+    }
+}

@@ -1,0 +1,152 @@
+//! What a running task tells the master for reservation and preemption.
+//!
+//! The policy travels in task labels, so that any framework can set it and agents report it to a
+//! new leader.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::mesos;
+
+/// The label with [`TaskPolicy::priority`].
+pub const PRIORITY: &str = "allot.priority";
+/// The label with [`TaskPolicy::run_time`].
+pub const RUN_TIME: &str = "allot.run_time";
+/// The label with [`TaskPolicy::demand`].
+pub const DEMAND: &str = "allot.demand";
+/// The label with [`TaskPolicy::budget`].
+pub const BUDGET: &str = "allot.budget";
+/// The label in which the master records the launch, in milliseconds since the Unix epoch.
+pub const LAUNCHED: &str = "allot.launched";
+/// The longest demand key or budget name, in bytes.
+pub const KEY_LEN_MAX: usize = 1024;
+
+/// How long a task is expected to run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum RunTime {
+    /// It may or may not end.
+    #[default]
+    Unknown,
+    /// It ends by itself, like a batch job.
+    Finite,
+    /// It ends within this time.
+    AtMost(Duration),
+    /// It runs until it is stopped, like a service. No reservation waits for it.
+    Unlimited,
+}
+
+impl RunTime {
+    /// Reads `unknown`, `finite`, `unlimited` or whole seconds.
+    ///
+    /// # Errors
+    /// The text is none of these.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        match (text, text.parse::<u32>()) {
+            ("unknown", _) => Ok(Self::Unknown),
+            ("finite", _) => Ok(Self::Finite),
+            ("unlimited", _) => Ok(Self::Unlimited),
+            (_, Ok(secs)) => Ok(Self::AtMost(Duration::from_secs(secs.into()))),
+            _ => Err(invalid(
+                RUN_TIME,
+                text,
+                "whole seconds, finite, unlimited or unknown",
+            )),
+        }
+    }
+
+    /// The text that [`Self::parse`] reads.
+    pub fn text(self) -> String {
+        match self {
+            Self::Unknown => "unknown".to_owned(),
+            Self::Finite => "finite".to_owned(),
+            Self::Unlimited => "unlimited".to_owned(),
+            Self::AtMost(time) => time
+                .as_millis()
+                .div_ceil(1000)
+                .min(u32::MAX.into())
+                .to_string(),
+        }
+    }
+}
+
+/// The policy of one task.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct TaskPolicy {
+    /// Tasks with a lower priority are preempted first.
+    pub priority: i32,
+    /// How long it is expected to run.
+    pub run_time: RunTime,
+    /// The key of the demand that its launch serves.
+    pub demand: Option<String>,
+    /// The disruption budget that it belongs to.
+    pub budget: Option<String>,
+}
+
+impl TaskPolicy {
+    /// Writes the policy into a task's labels.
+    pub fn write(self, labels: &mut BTreeMap<String, String>) {
+        let values = [
+            (
+                PRIORITY,
+                (self.priority != 0).then(|| self.priority.to_string()),
+            ),
+            (RUN_TIME, Some(self.run_time.text())),
+            (DEMAND, self.demand),
+            (BUDGET, self.budget),
+        ];
+        for (key, value) in values {
+            match value {
+                Some(value) => labels.insert(key.to_owned(), value),
+                None => labels.remove(key),
+            };
+        }
+    }
+
+    /// Reads a task's policy; `None` when it has no policy label.
+    ///
+    /// # Errors
+    /// A label has an invalid value.
+    pub fn read(task: &mesos::TaskInfo) -> Result<Option<Self>, String> {
+        let mut policy: Option<Self> = None;
+        for label in task.labels.iter().flat_map(|all| &all.labels) {
+            let value = label.value();
+            match label.key.as_str() {
+                PRIORITY => {
+                    let priority = value
+                        .parse()
+                        .map_err(|_| invalid(PRIORITY, value, "an integer"))?;
+                    policy.get_or_insert_default().priority = priority;
+                }
+                RUN_TIME => policy.get_or_insert_default().run_time = RunTime::parse(value)?,
+                key @ (DEMAND | BUDGET) if value.len() > KEY_LEN_MAX => {
+                    return Err(invalid(key, value, &format!("at most {KEY_LEN_MAX} bytes")));
+                }
+                DEMAND => policy.get_or_insert_default().demand = Some(value.to_owned()),
+                BUDGET => policy.get_or_insert_default().budget = Some(value.to_owned()),
+                _ => {}
+            }
+        }
+        Ok(policy)
+    }
+}
+
+fn invalid(key: &str, value: &str, expected: &str) -> String {
+    let shown: String = value.chars().take(100).collect();
+    format!("{key} is {shown:?}; use {expected}")
+}
+
+/// Whether an agent reports this label when it registers.
+pub fn is_policy_label(label: &mesos::Label) -> bool {
+    [PRIORITY, RUN_TIME, DEMAND, BUDGET, LAUNCHED].contains(&label.key.as_str())
+        && label.value().len() <= KEY_LEN_MAX
+}
+
+/// The value of [`LAUNCHED`]. The master appends it, so the last one counts.
+pub fn launched_millis(task: &mesos::TaskInfo) -> Option<u64> {
+    let mut labels = task.labels.as_ref()?.labels.iter();
+    labels
+        .rfind(|label| label.key == LAUNCHED)?
+        .value()
+        .parse()
+        .ok()
+}
