@@ -367,11 +367,7 @@ async fn done(
     } else {
         reply.json()?
     };
-    let warnings = answer.get("warnings").and_then(Value::as_array);
-    for warning in warnings.into_iter().flatten() {
-        let text = |key: &str| warning.get(key).and_then(Value::as_str).unwrap_or_default();
-        output::note(&format!("{}: {}", text("path"), text("message")));
-    }
+    note_warnings(&answer);
     let id = reply.deployment.clone().unwrap_or_default();
     let state = if wait {
         api.wait(&id).await?;
@@ -383,4 +379,12 @@ async fn done(
         return output::line(&format!("{what}: deployment {id} {state}"));
     }
     output::one(ctx.output, &answer, &[])
+}
+
+fn note_warnings(answer: &Value) {
+    let warnings = answer.get("warnings").and_then(Value::as_array);
+    for warning in warnings.into_iter().flatten() {
+        let text = |key: &str| warning.get(key).and_then(Value::as_str).unwrap_or_default();
+        output::note(&format!("{}: {}", text("path"), text("message")));
+    }
 }

@@ -29,8 +29,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PORT")]
     services_port: Option<u16>,
     /// The role of the services framework; its apps may ask for what is reserved for that
-    #[arg(long, value_name = "ROLE", default_value = "*")]
-    services_role: allotment_types::Role,
+    /// [default: services; `*` where the framework already ran in `*`]
+    #[arg(long, value_name = "ROLE")]
+    services_role: Option<allotment_types::Role>,
     /// The batch framework's port [default: 9618, or 0 with --port 0]
     #[arg(long, value_name = "PORT")]
     batch_port: Option<u16>,

@@ -19,6 +19,7 @@ mod completions;
 mod condor;
 mod context;
 mod credentials;
+mod demand;
 mod demo;
 mod discover;
 mod events;

@@ -39,6 +39,16 @@ enum Command {
         /// From 0.001 up; roles have weight 1 unless set
         weight: f64,
     },
+    /// List the tasks that wait for resources, and why they wait
+    Demand {
+        #[command(flatten)]
+        watch: Watch,
+    },
+    /// Show whether tasks are preempted for guarantees, or turn that on or off
+    Preemption {
+        #[command(subcommand)]
+        change: Option<crate::demand::Preemption>,
+    },
     /// What roles may have at most and are promised at least
     Quota {
         #[command(subcommand)]
@@ -111,6 +121,8 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             let set = answer.map_err(|status| ctx.refused(&status))?;
             show(ctx, &set.into_inner())?;
         }
+        Command::Demand { watch } => crate::demand::list(ctx, watch).await?,
+        Command::Preemption { change } => crate::demand::preemption(ctx, change).await?,
         Command::Quota { command } => quota(ctx, command).await?,
     }
     Ok(ExitCode::SUCCESS)

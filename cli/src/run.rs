@@ -20,6 +20,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
+use allotment_framework_sdk::demand::Demands;
 use allotment_framework_sdk::{Config, Event, Scheduler, Update};
 use allotment_proto::allot::{AttachStart, ListAgentsRequest, WhyRequest};
 use allotment_types::{Fixed, Role};
@@ -130,7 +131,7 @@ async fn try_run(ctx: &Context, args: Args) -> anyhow::Result<u8> {
     let (task, ports) = task::read(args)?;
     let config = Config {
         user: crate::roles::user(),
-        roles: vec![role],
+        roles: vec![role.clone()],
         failover_timeout: FAILOVER_TIMEOUT,
         masters: ctx.masters.clone(),
         ..Config::new(&ctx.master, format!("run {}", task.name))
@@ -142,6 +143,8 @@ async fn try_run(ctx: &Context, args: Args) -> anyhow::Result<u8> {
         ctx,
         scheduler,
         once: Once::new(task, ports),
+        role,
+        demands: Demands::default(),
         typing: Typing::new(interactive),
         progress: Progress::default(),
         streams: None,
@@ -195,6 +198,8 @@ struct Job<'a> {
     ctx: &'a Context,
     scheduler: Scheduler,
     once: Once,
+    role: Role,
+    demands: Demands,
     typing: Typing,
     progress: Progress,
     streams: Option<Streams>,
@@ -299,8 +304,8 @@ impl Job<'_> {
                 }
             }
             Event::Update(_) => self.progress.end(),
-            Event::Subscribed { .. }
-            | Event::Offers(_)
+            Event::Subscribed { .. } => self.demands.reset(),
+            Event::Offers(_)
             | Event::Rescinded(_)
             | Event::InverseOffers(_)
             | Event::InverseRescinded(_)
@@ -312,7 +317,11 @@ impl Job<'_> {
         for place in self.once.reached() {
             note(&place);
         }
-        Ok(self.scheduler.call_all(calls).await?)
+        self.scheduler.call_all(calls).await?;
+        if let Some((call, extras)) = self.demands.state(&self.role, self.once.demand()) {
+            self.scheduler.handle().call_with(call, extras).await?;
+        }
+        Ok(())
     }
 
     async fn on_signal(&mut self, code: u8) -> anyhow::Result<()> {
@@ -347,6 +356,18 @@ impl Job<'_> {
     }
 
     async fn reasons(&self) -> anyhow::Result<String> {
+        if let Some(reason) =
+            self.scheduler.plan().reason(once::DEMAND).filter(|reason| {
+                !["too-large", "no-agent", "occupied"].contains(&reason.kind.as_str())
+            })
+        {
+            return Ok(format!(
+                "waiting for an offer of {}: {}\n  {}",
+                waiting::amounts(&self.once.task().resources),
+                reason.cause,
+                reason.advice
+            ));
+        }
         let asked = async {
             let mut operator = self.ctx.operator().await?;
             let agents = operator.list_agents(ListAgentsRequest {}).await;

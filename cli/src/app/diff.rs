@@ -32,6 +32,7 @@ pub(super) fn tell(ctx: &Context, answer: &Value) -> anyhow::Result<()> {
     if ctx.output != Format::Table {
         return output::one(ctx.output, answer, &[]);
     }
+    super::note_warnings(answer);
     let changes = answer.get("changes").and_then(Value::as_array);
     let lines: Vec<String> = changes.into_iter().flatten().flat_map(lines).collect();
     if lines.is_empty() {

@@ -46,7 +46,7 @@ pub(crate) struct Settings {
     /// The port of the services framework.
     pub(crate) services_port: u16,
     /// The role that it takes offers in.
-    pub(crate) services_role: allotment_types::Role,
+    pub(crate) services_role: Option<allotment_types::Role>,
     /// The port of the batch framework.
     pub(crate) batch_port: u16,
     /// The ports that the Spark framework tries, in order; none: it does not run.
@@ -104,6 +104,7 @@ async fn start_spark(settings: &Settings, master: &str) -> anyhow::Result<Option
             listen: SocketAddr::new(IP, *port),
             masters: vec![master.to_owned()],
             user: roles::user(),
+            role_if_new: "spark".parse().ok(),
             shared: shared.to_str().map(str::to_owned),
             alone: true,
             ..Default::default()
@@ -189,7 +190,14 @@ impl Cluster {
             master: master_url.clone(),
             ip: IP,
             port: settings.services_port,
-            role: settings.services_role.clone(),
+            role: settings
+                .services_role
+                .clone()
+                .unwrap_or_else(allotment_types::Role::star),
+            role_if_new: "services"
+                .parse()
+                .ok()
+                .filter(|_| settings.services_role.is_none()),
             user: roles::user(),
             // The folder's lock says so.
             alone: true,
@@ -206,6 +214,7 @@ impl Cluster {
             masters: vec![master_url.clone()],
             user: roles::user(),
             hostname: roles::hostname(),
+            role_if_new: "batch".parse().ok(),
             alone: true,
             ..Default::default()
         })

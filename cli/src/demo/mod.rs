@@ -128,7 +128,7 @@ fn settings(folder: PathBuf) -> anyhow::Result<Settings> {
         folder,
         master_port: 0,
         services_port: 0,
-        services_role: allotment_types::Role::star(),
+        services_role: None,
         batch_port: 0,
         spark_ports: Vec::new(),
         agents: agents.collect(),

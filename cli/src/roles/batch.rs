@@ -30,9 +30,9 @@ pub(crate) struct Args {
     /// The framework's name
     #[arg(long, default_value = "batch")]
     name: String,
-    /// The role to take offers in
-    #[arg(long, value_parser = allotment_types::Role::parse, default_value = "*")]
-    role: allotment_types::Role,
+    /// The role to take offers in [default: batch; `*` where the framework already ran in `*`]
+    #[arg(long)]
+    role: Option<allotment_types::Role>,
     /// The Unix user that jobs run as [default: yours; under root each job's owner]
     #[arg(long)]
     user: Option<String>,
@@ -100,7 +100,8 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         as_owners: args.user.is_none(),
         user_maps: user_maps(&args.user_map)?,
         user: args.user.unwrap_or_else(user),
-        role: args.role,
+        role_if_new: "batch".parse().ok().filter(|_| args.role.is_none()),
+        role: args.role.unwrap_or_else(allotment_types::Role::star),
         hostname: hostname(),
         advertised_url,
         leader_lease: args.leader_lease,

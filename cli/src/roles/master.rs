@@ -84,8 +84,8 @@ struct Serve {
     /// How long a framework may hold an offer
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     offer_timeout: Option<Duration>,
-    /// End tasks of roles that have more, when a role lacked its guarantee for so long while its
-    /// tasks waited [default: never]
+    /// Preempt tasks once a guaranteed task has waited this long; `allot role preemption`
+    /// overrides it [default: never]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     preempt_after: Option<Duration>,
     #[command(flatten)]

@@ -25,9 +25,9 @@ pub(crate) struct Args {
     /// The framework's name, which also names its state in the master's store
     #[arg(long, default_value = "services")]
     name: String,
-    /// The role to take offers in
-    #[arg(long, value_parser = allotment_types::Role::parse, default_value = "*")]
-    role: allotment_types::Role,
+    /// The role to take offers in [default: services; `*` where the framework already ran in `*`]
+    #[arg(long)]
+    role: Option<allotment_types::Role>,
     /// The Unix user that tasks run as when their app names none [default: yours]
     #[arg(long)]
     user: Option<String>,
@@ -69,7 +69,8 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         ip: args.ip,
         port: args.port,
         name: args.name,
-        role: args.role,
+        role_if_new: "services".parse().ok().filter(|_| args.role.is_none()),
+        role: args.role.unwrap_or_else(allotment_types::Role::star),
         user: args.user.unwrap_or_else(user),
         failover_timeout: args.failover_timeout,
         secrets_dir: args.secrets_dir,

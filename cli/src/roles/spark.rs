@@ -22,9 +22,9 @@ pub(crate) struct Args {
     /// Address to serve on; 0.0.0.0 for every interface
     #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS")]
     ip: IpAddr,
-    /// The role of applications that name none
-    #[arg(long, default_value = "*")]
-    role: allotment_types::Role,
+    /// The role of applications that name none [default: spark; `*` where the framework already ran in `*`]
+    #[arg(long)]
+    role: Option<allotment_types::Role>,
     /// The Unix user of applications that name none [default: yours]
     #[arg(long)]
     user: Option<String>,
@@ -81,7 +81,8 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         credentials: joined.credentials,
         listen: (args.ip, args.port).into(),
         advertised_url,
-        role: args.role,
+        role_if_new: "spark".parse().ok().filter(|_| args.role.is_none()),
+        role: args.role.unwrap_or_else(allotment_types::Role::star),
         user: args.user.unwrap_or_else(user),
         shared: args.shared,
         distribution: args.distribution,

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
+use allotment_framework_sdk::demand::{PRIORITY_INTERACTIVE, TaskPolicy, Waiting};
 use allotment_framework_sdk::{Call, Event, Offer, Task, Update};
 use allotment_types::TaskId;
 
@@ -15,6 +16,9 @@ use super::ports::{self, Published};
 const REFUSE_SMALL: Duration = Duration::from_secs(1);
 /// What the task leaves of its offer is of no use here any more.
 const REFUSE_REST: Duration = Duration::from_secs(3600);
+
+/// The key of the task's demand.
+pub(super) const DEMAND: &str = "task";
 
 /// How far the task is.
 #[derive(Debug, Clone, PartialEq)]
@@ -47,7 +51,13 @@ pub(super) struct Once {
 }
 
 impl Once {
-    pub(super) fn new(task: Task, ports: Vec<Published>) -> Self {
+    pub(super) fn new(mut task: Task, ports: Vec<Published>) -> Self {
+        TaskPolicy {
+            priority: PRIORITY_INTERACTIVE,
+            demand: Some(DEMAND.to_owned()),
+            ..TaskPolicy::default()
+        }
+        .write(&mut task.labels);
         Self {
             base_id: task.id.to_string(),
             task,
@@ -77,6 +87,14 @@ impl Once {
             Stage::Running { .. } => std::mem::take(&mut self.reached),
             Stage::Waiting | Stage::Launched { .. } | Stage::Ended { .. } => Vec::new(),
         }
+    }
+
+    /// What waits for resources.
+    pub(super) fn demand(&self) -> Vec<Waiting> {
+        let waits = self.stage == Stage::Waiting && self.killed.is_none();
+        Vec::from_iter(
+            waits.then(|| Waiting::new(DEMAND, vec![ports::shape(&self.task, &self.ports)], 1)),
+        )
     }
 
     /// Takes one event and returns the calls to make.

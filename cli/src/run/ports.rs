@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::net::IpAddr;
 
 use allotment_framework_sdk::api::ContainerInfo;
+use allotment_framework_sdk::demand::Shape;
 use allotment_framework_sdk::{Command, Offer, Task};
 use allotment_proto::allot::{AgentView, ResourcesView};
 use allotment_proto::mesos::container_info::docker_info;
@@ -17,6 +18,21 @@ pub(super) struct Published {
     host: Option<u16>,
     port: u16,
     udp: bool,
+}
+
+/// What the task needs with its ports.
+pub(super) fn shape(task: &Task, wanted: &[Published]) -> Shape {
+    let mut shape = Shape::new(
+        task.resources
+            .clone()
+            .with_ranges(Name::PORTS, fixed(wanted)),
+    );
+    shape.any_ports = wanted
+        .iter()
+        .map(|port| u32::from(port.host.is_none()))
+        .sum();
+    shape.reserved = Some(false);
+    shape
 }
 
 /// Reads `[[ADDRESS:]HOST:]PORT[/PROTOCOL]` as `docker run` does.

@@ -123,7 +123,7 @@ fn score(lacks: &[Lack]) -> f64 {
     lacks.iter().map(|lack| lack.part).sum()
 }
 
-fn amounts(resources: &Resources) -> String {
+pub(super) fn amounts(resources: &Resources) -> String {
     let parts: Vec<_> = resources
         .scalars()
         .map(|(name, value)| amount(name, value.as_f64()))

@@ -16,6 +16,7 @@ mod exec;
 mod executors;
 mod faults;
 mod framework;
+mod full_cluster;
 mod full_disk;
 mod full_disk_start;
 mod holes;

@@ -49,6 +49,13 @@ fn a_folder_of_format_1_opens_whole() {
     let codes = ended.iter().map(|job| job["exit_code"].as_u64().unwrap());
     assert_eq!(codes.collect::<Vec<_>>(), [2, 1, 0]);
 
+    let roles = ask(&["role", "list"]);
+    let is_default =
+        |role: &serde_json::Value| role["name"] == "services" || role["name"] == "batch";
+    assert!(
+        !roles.as_array().unwrap().iter().any(is_default),
+        "frameworks keep their role: {roles}"
+    );
     let role = ask(&["role", "show", "analysts"]);
     assert_eq!(role["weight"], 2.0, "{role}");
     assert_eq!(role["limits"][0]["value"], 3.0, "{role}");

@@ -72,7 +72,7 @@ impl Secured {
     }
 
     /// `allot ARGS` as whoever has this file.
-    fn by(&self, who: &Path, args: &[&str]) -> Ended {
+    pub(crate) fn by(&self, who: &Path, args: &[&str]) -> Ended {
         finish(command(args).env("ALLOT_CREDENTIALS", who))
     }
 

@@ -35,6 +35,8 @@ pub struct Config {
     pub user_maps: UserMaps,
     /// The role to take offers in.
     pub role: Role,
+    /// Takes the place of `role` in an installation that starts without state, and is kept from then on.
+    pub role_if_new: Option<Role>,
     /// What this machine is called; agents of the same name, and agents that serve on a loopback
     /// address, are taken to see the same files.
     pub hostname: String,
@@ -68,6 +70,7 @@ impl Default for Config {
             as_owners: true,
             user_maps: UserMaps::default(),
             role: Role::star(),
+            role_if_new: None,
             hostname: "localhost".to_owned(),
             advertised_url: None,
             leader_lease: Duration::from_secs(10),

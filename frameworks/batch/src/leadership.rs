@@ -8,9 +8,10 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use allotment_framework_sdk::default_role::{self, DefaultRole};
 use allotment_framework_sdk::sandbox::Sandboxes;
 use allotment_framework_sdk::{self as sdk, Cluster, Election, Scheduler, Standing};
-use allotment_types::FrameworkId;
+use allotment_types::{FrameworkId, Role};
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
@@ -65,12 +66,33 @@ impl Process {
             failover_timeout: FAILOVER_TIMEOUT,
             webui_url: Some(self.advertised.clone()),
             suppressed: true,
-            // Jobs may ask for GPUs.
-            capabilities: [sdk::Capability::Gpus].into(),
+            // Jobs may ask for GPUs, and allow revocable cores.
+            capabilities: [sdk::Capability::Gpus, sdk::Capability::Revocable].into(),
             // A turn acknowledges and launches thousands of tasks without waiting for room.
             calls_max: 65_536,
             ..sdk::Config::default()
         }
+    }
+
+    /// The queue's own role; a new queue records its default beside the database.
+    fn role(&self, durable: &Durable) -> std::io::Result<Role> {
+        let config = &self.config;
+        let (role, file) = (
+            DefaultRole::new(config.role.clone(), config.role_if_new.clone()),
+            config.data_dir.join(default_role::KEY),
+        );
+        let stored = file
+            .try_exists()?
+            .then(|| std::fs::read(&file))
+            .transpose()?;
+        if let Some(name) = role.choose(
+            stored.as_deref(),
+            durable.framework.is_none() && durable.next_cluster <= 1,
+        ) {
+            std::fs::write(&file, name)?;
+            std::fs::File::open(&file)?.sync_all()?;
+        }
+        Ok(role.get().clone())
     }
 
     /// Where agents fetch input: where there are certificates they ask for this process's, which
@@ -185,7 +207,16 @@ impl Process {
             })?;
         }
         let framework = Arc::new(Mutex::new(durable.framework.clone()));
-        let subscription = self.subscription(durable.framework.clone());
+        let role = self.role(&durable).map_err(|error| Died {
+            reason: format!(
+                "cannot use {}: {error}",
+                config.data_dir.join(default_role::KEY).display()
+            ),
+        })?;
+        let subscription = sdk::Config {
+            roles: vec![role.clone()],
+            ..self.subscription(durable.framework.clone())
+        };
         let kept = edge::kept::make_root(&config.data_dir).map_err(|error| Died {
             reason: format!(
                 "cannot make a folder in {}: {error}",
@@ -200,7 +231,7 @@ impl Process {
             queue_max: config.queue_max,
             zone: jiff::tz::TimeZone::system(),
             seed: uuid::Uuid::new_v4().as_u64_pair().0,
-            role: config.role.clone(),
+            role: role.clone(),
             container_user: numbers_of(&config.user),
             limits: config.limits.clone(),
         };
@@ -231,7 +262,7 @@ impl Process {
             kept,
             graphs: Arc::default(),
             rules: Arc::new(Rules {
-                role: config.role.to_string(),
+                role: role.to_string(),
                 path: format!("/{}", config.name),
                 user: process_user(),
                 as_owners: config.as_owners

@@ -143,7 +143,7 @@ impl Life<'_> {
                 return Err(());
             }
             match effect {
-                Effect::Call(call) => {
+                Effect::Call(call) | Effect::CallWith(call, _) => {
                     next.extend(self.world.hear(call).into_iter().map(Input::Update));
                 }
                 Effect::Transfer(transfer) => next.push(Input::Transferred {

@@ -24,6 +24,8 @@ pub struct Config {
     pub name: String,
     /// The role to take offers in; apps may only name this one.
     pub role: Role,
+    /// Takes the place of `role` in an installation that starts without state, and is kept from then on.
+    pub role_if_new: Option<Role>,
     /// The Unix user that tasks run as when their app names none.
     pub user: String,
     /// How long the master keeps tasks while no services process is there.
@@ -68,6 +70,7 @@ impl Default for Config {
             advertised_url: None,
             name: "services".to_owned(),
             role: Role::star(),
+            role_if_new: None,
             user: std::env::var("USER").unwrap_or_else(|_| "root".to_owned()),
             // Marathon's default: a week is long enough to notice that it is missing.
             failover_timeout: Duration::from_secs(7 * 24 * 3600),

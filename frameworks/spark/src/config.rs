@@ -23,6 +23,8 @@ pub struct Config {
     pub name: String,
     /// The role of applications that name none.
     pub role: Role,
+    /// Takes the place of `role` in an installation that starts without state, and is kept from then on.
+    pub role_if_new: Option<Role>,
     /// The Unix user of applications that name none.
     pub user: String,
     /// Storage that drivers and all agents share: an absolute path, or a URL that Hadoop reads.
@@ -47,6 +49,7 @@ impl Default for Config {
             advertised_url: None,
             name: "spark".to_owned(),
             role: Role::star(),
+            role_if_new: None,
             user: "root".to_owned(),
             shared: None,
             distribution: None,

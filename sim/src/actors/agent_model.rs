@@ -407,8 +407,11 @@ fn key(framework: &mesos::FrameworkId, task: &mesos::TaskId) -> Option<Key> {
 }
 
 /// How long `sleep SECONDS` runs; `None` for what runs until it is killed.
-fn lifetime(task: &mesos::TaskInfo) -> Option<Duration> {
-    let line = task.command.as_ref()?.value.as_deref()?;
-    let seconds: f64 = line.strip_prefix("sleep ")?.trim().parse().ok()?;
-    Duration::try_from_secs_f64(seconds).ok()
+pub(crate) fn lifetime(task: &mesos::TaskInfo) -> Option<Duration> {
+    let command = task.command.as_ref()?;
+    super::agent_setup::lifetime(if command.shell() {
+        command.value.as_slice()
+    } else {
+        &command.arguments
+    })
 }

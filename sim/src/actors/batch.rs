@@ -145,6 +145,10 @@ impl Batch {
         Ok(deeds)
     }
 
+    pub(crate) fn on_plan(&mut self, now: Timestamp, plan: allotment_framework_sdk::Plan) {
+        let _none = self.core.step(now, Input::Plan(plan));
+    }
+
     pub(crate) fn on_event(&mut self, now: Timestamp, event: &Event) -> Result<Vec<Deed>, String> {
         if let Event::Update(update) = event
             && !self.dead
@@ -219,6 +223,7 @@ impl Batch {
         let mut deeds = Vec::new();
         for effect in effects {
             match effect {
+                Effect::CallWith(call, extras) => deeds.push(Deed::CallWith(call, extras)),
                 Effect::Call(call) => {
                     self.on_launch(&call)?;
                     deeds.push(Deed::Call(call));
@@ -368,7 +373,7 @@ fn release_all() -> Input {
     }
 }
 
-fn settings(rng: &mut Rng) -> Settings {
+pub(crate) fn settings(rng: &mut Rng) -> Settings {
     Settings {
         kept: "/kept".to_owned(),
         maps: Default::default(),
@@ -383,7 +388,7 @@ fn settings(rng: &mut Rng) -> Settings {
     }
 }
 
-fn submission(
+pub(crate) fn submission(
     jobs: u32,
     runs: Duration,
     cpus_milli: u64,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use allotment_framework_sdk::{Call, Event, Task};
+use allotment_framework_sdk::{Call, Event, Extras, Plan, Task};
 use allotment_master::core::registry::Registry;
 use allotment_proto::allot;
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
@@ -22,6 +22,8 @@ use crate::faults::CrashPoint;
 pub(crate) enum Deed {
     /// Say this to the master.
     Call(Call),
+    /// The same with extras.
+    CallWith(Call, Extras),
     /// Make this durable in the masters' store; one at a time, repeated until it is.
     Commit(allot::StoreCommitRequest),
     /// Bring home what a run left on its agent; that takes so long.
@@ -68,6 +70,16 @@ impl FrameworkActor {
             Self::Spark(actor) => actor.on_tick(now),
             Self::Batch(actor) => actor.on_tick(now),
             Self::Tenant(actor) => Ok(calls(actor.on_tick(now))),
+        }
+    }
+
+    /// The master's plan, ahead of a subscription or offers.
+    pub(crate) fn on_plan(&mut self, now: Timestamp, plan: Plan) {
+        match self {
+            Self::Services(actor) => actor.on_plan(now, plan),
+            Self::Spark(actor) => actor.on_plan(now, plan),
+            Self::Batch(actor) => actor.on_plan(now, plan),
+            Self::Elastic(_) | Self::Tenant(_) => {}
         }
     }
 

@@ -144,6 +144,10 @@ impl Services {
         self.flush(now)
     }
 
+    pub(crate) fn on_plan(&mut self, now: Timestamp, plan: allotment_framework_sdk::Plan) {
+        self.step(now, Input::Plan(plan));
+    }
+
     pub(crate) fn on_event(&mut self, now: Timestamp, event: &Event) -> Result<Vec<Deed>, String> {
         self.step(now, Input::Event(event.clone()));
         self.flush(now)
@@ -205,7 +209,8 @@ impl Services {
         let mut deeds = Vec::new();
         for effect in effects {
             match effect {
-                Effect::Call(call) | Effect::CallWith(call, _) => deeds.push(Deed::Call(call)),
+                Effect::CallWith(call, extras) => deeds.push(Deed::CallWith(call, extras)),
+                Effect::Call(call) => deeds.push(Deed::Call(call)),
                 Effect::Answer { id, answer } => {
                     let change = self.asked.remove(&id);
                     if answer.status == 503 {

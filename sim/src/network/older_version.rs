@@ -52,10 +52,12 @@ fn older_call(call: &mut Call) -> bool {
     for request in call.request.iter_mut().flat_map(|r| &mut r.requests) {
         request.demand = None;
     }
+    call.statement = None;
     !newer
 }
 
 fn older_event(event: &mut Event) -> bool {
+    event.plan = None;
     for offer in event.offers.iter_mut().flat_map(|o| &mut o.offers) {
         offer.unavailability = None;
     }

@@ -518,7 +518,7 @@ impl World {
                 }
                 let mut inputs = Vec::new();
                 if node.session.next_deadline().is_some_and(|at| at <= now) {
-                    inputs.push(session::Input::Tick);
+                    inputs.push((session::Input::Tick, None));
                 }
                 if node.actor.next_deadline().is_some_and(|at| at <= now) {
                     let deeds = node.actor.on_tick(now)?;

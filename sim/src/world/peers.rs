@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use allotment_framework_sdk::{Call, Event, session};
+use allotment_framework_sdk::{Call, Event, Extras, session};
 
 use super::{Checked, Happening, Part, World};
 use crate::actors::agent::{Act, Key};
@@ -18,6 +18,9 @@ use crate::words;
 /// elections in all, as in the real edges.
 const SEEK_TRIES: u32 = 16;
 const SEEK_PAUSE: Duration = Duration::from_millis(250);
+
+/// An input of a session, and the extras of a call.
+pub(super) type SessionInput = (session::Input, Option<Extras>);
 
 impl World {
     pub(super) fn on_down(&mut self, stream: u64, down: Down) -> Checked {
@@ -94,7 +97,7 @@ impl World {
                     },
                     Down::Message(_) => return Ok(()),
                 };
-                self.session_steps(i, vec![input])
+                self.session_steps(i, vec![(input, None)])
             }
         }
     }
@@ -257,7 +260,7 @@ impl World {
         }
     }
 
-    pub(super) fn session_steps(&mut self, i: usize, inputs: Vec<session::Input>) -> Checked {
+    pub(super) fn session_steps(&mut self, i: usize, inputs: Vec<SessionInput>) -> Checked {
         let now = self.now();
         let mut inputs: VecDeque<_> = inputs.into();
         let Some(process) = self.frameworks.get(i).map(|node| node.process) else {
@@ -271,7 +274,13 @@ impl World {
                 // It died meanwhile.
                 break;
             }
-            for effect in node.session.step(now, input).then {
+            let step = match input {
+                (session::Input::Call(call), Some(extras)) => {
+                    node.session.call_with(now, call, &extras)
+                }
+                (input, _) => node.session.step(now, input),
+            };
+            for effect in step.then {
                 inputs.extend(self.session_effect(i, effect)?);
             }
         }
@@ -283,7 +292,7 @@ impl World {
         &mut self,
         i: usize,
         effect: session::Effect,
-    ) -> Result<Vec<session::Input>, String> {
+    ) -> Result<Vec<SessionInput>, String> {
         let now = self.now();
         let link = self.frameworks.get(i).and_then(|f| f.link);
         match effect {
@@ -319,11 +328,7 @@ impl World {
         Ok(Vec::new())
     }
 
-    pub(super) fn deliver(
-        &mut self,
-        i: usize,
-        event: &Event,
-    ) -> Result<Vec<session::Input>, String> {
+    pub(super) fn deliver(&mut self, i: usize, event: &Event) -> Result<Vec<SessionInput>, String> {
         let now = self.now();
         match event {
             Event::Subscribed { framework } => {
@@ -371,6 +376,9 @@ impl World {
         let Some(node) = self.frameworks.get_mut(i) else {
             return Ok(Vec::new());
         };
+        if matches!(event, Event::Subscribed { .. } | Event::Offers(_)) {
+            node.actor.on_plan(now, node.session.plan());
+        }
         let deeds = node.actor.on_event(now, event)?;
         self.calls_among(i, deeds)
     }
@@ -393,7 +401,7 @@ impl World {
         &mut self,
         i: usize,
         deeds: Vec<Deed>,
-    ) -> Result<Vec<session::Input>, String> {
+    ) -> Result<Vec<SessionInput>, String> {
         let mut inputs = Vec::new();
         for deed in deeds {
             match deed {
@@ -411,7 +419,15 @@ impl World {
                                 .check_kept(tasks, self.registry_checks.promised())?;
                         }
                     }
-                    inputs.push(session::Input::Call(call));
+                    inputs.push((session::Input::Call(call), None));
+                }
+                Deed::CallWith(call, extras) => {
+                    let checked = self.calls_among(i, vec![Deed::Call(call)])?;
+                    inputs.extend(
+                        checked
+                            .into_iter()
+                            .map(|(call, _)| (call, Some(extras.clone()))),
+                    );
                 }
                 Deed::Fetch { run, takes } => self.fetch(i, run, takes),
                 Deed::Die => {

@@ -18,6 +18,9 @@ const LEAST: f64 = 0.5;
 const FACTOR: f64 = 1000.0;
 /// Of `nice_user`: such jobs get what nobody else wants.
 const NICE_FACTOR: f64 = 1e10;
+/// Accounts are ranked as if their next job had one core. With its real size, narrow jobs would
+/// always go before wide ones.
+const NEXT_JOB: u64 = 1000;
 /// How old what is on disk may be of an account whose use changes.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
@@ -178,8 +181,45 @@ impl Accounts {
             clippy::cast_sign_loss,
             reason = "an order"
         )]
-        let rank = ((account.used + cpus_milli) as f64 * effective) as u64;
+        let rank = ((account.used + NEXT_JOB) as f64 * effective) as u64;
         Some((is_surplus, filled, rank))
+    }
+
+    pub(super) fn name(&self, number: u32) -> &str {
+        self.get(number).map_or("", |account| &account.name)
+    }
+
+    /// How many more jobs of this size the account's quotas admit; `None`: any number.
+    pub(super) fn room(&self, number: u32, cpus_milli: u64) -> Option<u64> {
+        let groups = self
+            .get(number)?
+            .groups
+            .iter()
+            .filter_map(|group| self.get(*group))
+            .filter(|group| !group.stored.surplus);
+        groups
+            .filter_map(|group| {
+                group
+                    .stored
+                    .quota?
+                    .saturating_sub(group.below)
+                    .checked_div(cpus_milli)
+            })
+            .min()
+    }
+
+    /// How many thousandths of a core an account can take before it falls behind `other`.
+    pub(super) fn lead(&self, number: u32, other: Rank, now: Timestamp) -> u64 {
+        let Some((account, rank)) = self
+            .get(number)
+            .zip(self.rank(number, 0, now))
+            .filter(|(_, rank)| *rank < other)
+        else {
+            return 0;
+        };
+        let level = u128::from(account.used + NEXT_JOB);
+        let lead = (level * u128::from(other.2) / u128::from(rank.2.max(1))).saturating_sub(level);
+        u64::try_from(lead).unwrap_or(u64::MAX).max(1)
     }
 
     /// A job begins to use so many thousandths of a core, or ends it; what is to be kept of the account.

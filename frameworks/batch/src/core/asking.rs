@@ -2,19 +2,17 @@
 //!
 //! Ordinary offers serve a queue best: jobs of every size fill them. Beside that it says which jobs
 //! wait, so that a large one gets its agent although small tasks of others take every core that
-//! comes free ([`Call::Pending`]).
+//! comes free (`demand`).
 
-use allotment_framework_sdk::{Call, Pending};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::Core;
-use super::idle::Waiting;
+use allotment_framework_sdk::demand::Demands;
+use allotment_framework_sdk::{Call, Plan};
 
-/// The most sizes that are said to wait: the first in line matter most.
-const SIZES_MAX: usize = 16;
-/// So many jobs of a size are counted; more are said to be [`MANY`]. Every start would be news
-/// otherwise.
-const COUNTED_MAX: usize = 16;
-const MANY: u32 = 1000;
+use super::demand::Eligibility;
+use super::job::Size;
+use super::{Core, Effect};
 
 /// What the master last heard.
 #[derive(Debug, Default)]
@@ -22,8 +20,9 @@ pub(super) struct Asking {
     /// That offers are wanted.
     wanting: bool,
     /// The jobs that wait, and as of which change of the idle ones.
-    said: Vec<Pending>,
-    as_of: Option<u64>,
+    pub(super) demands: Demands,
+    pub(super) stated: BTreeMap<String, Size>,
+    pub(super) as_of: Option<u64>,
     /// A job became idle, or an offer is void, since the last round of offers.
     pub(super) woken: bool,
     /// Offers were declined since the last revive, so the master filters.
@@ -42,6 +41,9 @@ impl Core {
     /// A new subscription: the master knows nothing of what is wanted.
     pub(super) fn ask_anew(&mut self) {
         self.asking = Asking::default();
+        self.asking.demands.watch_agents = true;
+        self.reset_teams();
+        self.say_what_waits();
         if self.idle.is_empty() {
             self.call(Call::Suppress);
         } else {
@@ -57,6 +59,7 @@ impl Core {
         if !self.connected {
             return;
         }
+        self.say_what_waits();
         if self.idle.is_empty() {
             if self.asking.wanting {
                 self.asking.wanting = false;
@@ -64,7 +67,6 @@ impl Core {
             }
             return;
         }
-        self.say_what_waits();
         if !self.asking.wanting || (woken && self.asking.filtered) {
             self.asking.wanting = true;
             self.asking.filtered = false;
@@ -77,28 +79,39 @@ impl Core {
         if self.asking.as_of.replace(changes) == Some(changes) {
             return;
         }
-        let mut pending: Vec<Pending> = Vec::new();
-        for Waiting { size, count } in self.idle.first_sizes(SIZES_MAX) {
-            if !self.has_room(size) {
-                continue;
-            }
-            let task = self.autoclusters.resources(size);
-            let count = count.saturating_mul(usize::try_from(size.nodes.max(1)).unwrap_or(1));
-            let count = match u32::try_from(count) {
-                Ok(count) if usize::try_from(count).is_ok_and(|n| n <= COUNTED_MAX) => count,
-                _ => MANY,
-            };
-            // Jobs may differ in what is no resource.
-            match pending.iter_mut().find(|known| known.task == task) {
-                Some(known) => known.count = known.count.saturating_add(count),
-                None => pending.push(Pending { task, count }),
-            }
+        let heads = self.heads_by_role();
+        self.subscribe_roles(heads.keys());
+        let mut stated = BTreeMap::new();
+        for role in self.teams.subscribed.clone() {
+            let entries = self.entries(heads.get(&role).map_or(&[], Vec::as_slice));
+            stated.extend(
+                entries
+                    .iter()
+                    .map(|(size, entry)| (entry.key.clone(), *size)),
+            );
+            let call = self
+                .asking
+                .demands
+                .state(&role, entries.into_iter().map(|(_, entry)| entry).collect());
+            self.out
+                .then
+                .extend(call.map(|(call, extras)| Effect::CallWith(call, extras)));
         }
-        if pending != self.asking.said {
-            self.asking.said.clone_from(&pending);
-            let role = self.settings.role.clone();
-            let tasks = Some(pending);
-            self.call(Call::Pending { role, tasks });
+        self.asking.stated = stated;
+    }
+
+    /// The input that follows a plan states what changed because of it.
+    pub(super) fn on_plan(&mut self, plan: Plan) {
+        if !Arc::ptr_eq(&self.plan.agents, &plan.agents) {
+            self.eligibility = Eligibility::default();
+            self.asking.as_of = None;
         }
+        if !Arc::ptr_eq(&self.plan.reasons, &plan.reasons) {
+            self.asking.as_of = None;
+        }
+        if self.plan.configured_roles != plan.configured_roles {
+            self.asking.look_again();
+        }
+        self.plan = plan;
     }
 }

@@ -215,6 +215,8 @@ pub(super) struct Looked<'a> {
     offer: &'a Offer,
     total: Resources,
     is_near: bool,
+    /// An earmarked offer is cut to size, so requirements are matched with the whole agent.
+    is_earmarked: bool,
     surroundings: Surroundings,
     ad: OnceCell<Ad>,
     met: RefCell<BTreeMap<u32, bool>>,
@@ -226,8 +228,10 @@ impl<'a> Looked<'a> {
         offer: &'a Offer,
         total: Resources,
         is_near: bool,
+        is_earmarked: bool,
     ) -> Self {
         Self {
+            is_earmarked,
             offer,
             total,
             is_near,
@@ -252,7 +256,12 @@ impl<'a> Looked<'a> {
                 Some((attribute.name.to_string(), value))
             });
             let name = (&*self.offer.hostname, self.is_near);
-            machine(name, (&self.offer.resources, &self.total), attributes)
+            let has = if self.is_earmarked {
+                &self.total
+            } else {
+                &self.offer.resources
+            };
+            machine(name, (has, &self.total), attributes)
         })
     }
 

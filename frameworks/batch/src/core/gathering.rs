@@ -1,5 +1,6 @@
 //! Room for all nodes of a parallel job at once.
 //!
+//! A master that plans reserves the room and offers it at once. With any other:
 //! Offers are held for one job at a time, the one whose turn it is, until all its nodes fit. They are held
 //! beyond a moment only while they and what this queue's runs will give back are enough: a job that the
 //! cluster is too small for keeps nobody waiting.
@@ -65,12 +66,20 @@ impl Core {
         let is_it = |key| before.is_some_and(|(job, _)| job == key);
         let heads = self.idle.heads().filter(|(size, _)| size.nodes > 0);
         let mut heads: Vec<_> = heads
-            .filter_map(|(size, place)| Some((!is_it(place.2), self.turn(now, size)?, place)))
+            .filter_map(|(size, place)| Some((!is_it(place.2), self.turn(now, size)?, place, size)))
             .collect();
         heads.sort_unstable();
-        for (_, turn, place @ (_, _, key)) in heads {
+        for (_, turn, place @ (_, _, key), size) in heads {
             // Once something is held for it, it keeps its turn.
+            let has_earmark = offers
+                .iter()
+                .any(|offer| self.plan.earmark(&offer.id).is_some() && self.may_use(size, offer));
             let is_for_another = |offer: &mut Offer| {
+                if !self.may_use(size, offer)
+                    || (has_earmark && self.plan.earmark(&offer.id).is_none())
+                {
+                    return true;
+                }
                 let next = self.next_for(now, &Room::of(now, offer), &self.look(now, offer));
                 !is_it(key) && next.is_some_and(|(its, at, _)| (its, at) < (turn, place))
             };
@@ -80,7 +89,10 @@ impl Core {
                 self.launch_nodes(now, key, &pools, &places, &mut offers);
                 // The next of its line may fit as well.
                 self.asking.woken = true;
-            } else if self.gathering.job.is_none() && !self.gathering.resting.contains_key(&key) {
+            } else if !self.plan.is_supported
+                && self.gathering.job.is_none()
+                && !self.gathering.resting.contains_key(&key)
+            {
                 self.hold_offers(now, &sizes, &mut offers);
                 if is_it(key) {
                     self.gathering.job = before;
@@ -160,7 +172,7 @@ impl Core {
     }
 
     /// What the nodes of a job ask, and how many neighbours ask that.
-    fn node_sizes(&mut self, key: JobKey) -> Vec<(Size, u32)> {
+    pub(super) fn node_sizes(&mut self, key: JobKey) -> Vec<(Size, u32)> {
         let (Some(job), Some(cluster)) = (self.jobs.get(&key), self.clusters.get(&key.cluster))
         else {
             return Vec::new();
@@ -204,7 +216,7 @@ impl Core {
             )
         });
         let mut choices: Vec<(usize, Vec<(usize, f64)>)> = choices.collect();
-        choices.sort_by_key(|(_, choice)| choice.len());
+        choices.sort_by_key(|(group, choice)| (choice.len(), std::cmp::Reverse(sizes[*group].0)));
         let mut places = vec![Vec::new(); sizes.len()];
         for (group, choice) in choices {
             let (size, count) = sizes[group];

@@ -82,11 +82,15 @@ impl Idle {
         }
     }
 
-    /// How many wait before this place, whatever they ask. Linear in that number.
-    pub fn ahead(&self, priority: i32, submitted: Timestamp, job: JobKey) -> usize {
-        let place = (Reverse(priority), submitted, job);
-        let before = |line: &BTreeSet<Place>| line.range(..place).count();
-        self.lines.values().map(before).sum()
+    /// The length of a line.
+    pub fn count(&self, size: Size) -> usize {
+        self.lines.get(&size).map_or(0, BTreeSet::len)
+    }
+
+    /// The jobs of a line before a place; without one, all of them.
+    pub fn before(&self, size: Size, end: Option<Place>) -> impl Iterator<Item = Place> {
+        let line = self.lines.get(&size).into_iter().flatten().copied();
+        line.take_while(move |place| end.is_none_or(|end| *place < end))
     }
 
     /// The first job of each size.
@@ -111,6 +115,7 @@ mod tests {
             ports: 0,
             gpus: 0,
             nodes: 0,
+            revocable: false,
             account: 0,
             autocluster: 0,
         };

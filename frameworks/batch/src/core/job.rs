@@ -131,6 +131,7 @@ impl Cluster {
             ports: pick(n_services, 25).unwrap_or(0),
             gpus: pick(|s| s.gpus.map(u64::from), 30).unwrap_or(0),
             nodes: pick(n_nodes, 37).unwrap_or(0),
+            revocable: pick(allows_revocable, 21) == Some(1),
             account: 0,
             autocluster: 0,
         };
@@ -147,6 +148,21 @@ impl Cluster {
 /// runs a graph would keep its nodes from the last core.
 pub const fn default_cpus_milli(universe: Option<u32>) -> u64 {
     if matches!(universe, Some(7)) { 0 } else { 1000 }
+}
+
+/// The job attribute that allows revocable cores.
+pub const ALLOW_REVOCABLE: &str = "AllowRevocable";
+
+fn allows_revocable(spec: &JobSpec) -> Option<u64> {
+    let mut attributes = spec.attributes.as_ref()?.items.iter();
+    Some(
+        attributes
+            .any(|attribute| {
+                attribute.name.eq_ignore_ascii_case(ALLOW_REVOCABLE)
+                    && attribute.value.trim().eq_ignore_ascii_case("true")
+            })
+            .into(),
+    )
 }
 
 /// How many nodes a parallel job has.
@@ -178,6 +194,8 @@ pub struct Size {
     pub gpus: u64,
     /// How many times all that at once; 0: it is no parallel job.
     pub nodes: u64,
+    /// It may run on revocable cores.
+    pub revocable: bool,
     /// For whom it counts.
     pub account: u32,
     /// Which jobs want the same machines; 0: any will do.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use allotment_framework_sdk::{Command, Offer, Task, Uri};
 use allotment_proto::allot::{FileTransfer, JobContainer, JobSpec};
+use allotment_proto::usage::OWNER_LABEL;
 use allotment_types::{Name, Ranges, TaskId};
 use prost::Message as _;
 
@@ -191,6 +192,7 @@ pub(super) fn build(
         env,
         uris,
         user,
+        labels: [(OWNER_LABEL.to_owned(), facts.cluster.owner.to_string())].into(),
         ..Task::new(id, resources, command)
     }
 }

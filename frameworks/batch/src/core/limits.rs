@@ -70,6 +70,18 @@ impl Limits {
         })
     }
 
+    /// How many more such jobs may run; `None`: any number.
+    pub(super) fn room(&self, shares: &[Share]) -> Option<u64> {
+        let rooms = shares.iter().filter_map(|share| {
+            let most = share
+                .most
+                .or_else(|| self.most.get(&*share.name).copied())?;
+            most.saturating_sub(self.used.get(&share.name).copied().unwrap_or(0))
+                .checked_div(share.much)
+        });
+        rooms.min()
+    }
+
     pub(super) fn take(&mut self, shares: &[Share]) {
         for share in shares {
             *self.used.entry(Arc::clone(&share.name)).or_default() += share.much;

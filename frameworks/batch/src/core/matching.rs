@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::{Call, Offer, Task};
 use allotment_proto::allot::{AccountView, SetAccountRequest};
-use allotment_types::{OfferId, TaskId, Timestamp};
+use allotment_types::{Name, OfferId, Resources, TaskId, Timestamp};
 
 use super::accounts::Rank;
 use super::ads::Facts;
@@ -54,9 +54,13 @@ impl Core {
                 known.clone_from(offer);
             }
         }
-        let offers = self.gather(now, offers);
+        // Small gaps are filled first, which leaves the large ones to wide jobs.
+        let mut offers = self.gather(now, offers);
+        offers.sort_by_key(|offer| (offer.resources.has_revocable_cpus(), offer.resources.cpus()));
+        let mut offers = self.in_order(now, offers);
+        offers.sort_by_key(|offer| self.plan.earmark(&offer.id).is_none());
         let mut declined: Vec<OfferId> = Vec::new();
-        for offer in self.in_order(now, offers) {
+        for offer in offers {
             let (tasks, cut) = self.fill(now, &offer);
             if tasks.is_empty() {
                 declined.push(offer.id);
@@ -112,7 +116,7 @@ impl Core {
                 return (tasks, false);
             };
             self.idle.remove(size, priority.0, submitted, key);
-            room.take(size, &self.autoclusters);
+            let is_revocable = room.take(size, &self.autoclusters);
             let seat = Seat {
                 size,
                 ports: room.ports(size, &mut self.nonces),
@@ -120,7 +124,14 @@ impl Core {
                 hosts: &[],
             };
             match self.prepare(now, key, &looked, seat) {
-                Ok((task, run)) => {
+                Ok((mut task, run)) => {
+                    if is_revocable {
+                        let cpus = Resources::from_revocable_cpus(task.resources.cpus());
+                        task.resources = task
+                            .resources
+                            .filter(|name, _| *name != Name::CPUS)
+                            .plus(&cpus);
+                    }
                     self.begin(now, key, vec![run]);
                     bytes += launch::weight(&task);
                     tasks.push(task);
@@ -146,7 +157,10 @@ impl Core {
             .filter_map(|(size, place)| Some(Reverse((self.turn(now, size)?, place, size))))
             .collect();
         let mut in_order = std::iter::from_fn(|| Some(heads.pop()?.0));
-        in_order.find(|(_, _, size)| looked.meets(&self.autoclusters, size.autocluster))
+        in_order.find(|(_, _, size)| {
+            self.may_use(*size, looked.offer())
+                && looked.meets(&self.autoclusters, size.autocluster)
+        })
     }
 
     /// When it is the turn of jobs of this size; `None`: not while a limit or a quota is used up.
@@ -168,12 +182,16 @@ impl Core {
     }
 
     pub(super) fn look<'a>(&self, now: Timestamp, offer: &'a Offer) -> Looked<'a> {
-        let largest = self.hosts.get(&offer.agent).unwrap_or(offer);
+        let whole = self.plan.agents.get(&offer.agent).map(|agent| &**agent);
+        let largest = whole
+            .or_else(|| self.hosts.get(&offer.agent))
+            .unwrap_or(offer);
         Looked::new(
             self.surroundings(now),
             offer,
             largest.resources.clone(),
             self.shares_files(offer),
+            self.plan.earmark(&offer.id).is_some(),
         )
     }
 
@@ -216,6 +234,10 @@ impl Core {
             self.out
                 .persist
                 .push(Record::Account(name.to_string(), Box::new(stored)));
+        }
+        // The order of the accounts may have changed.
+        if self.asking.stated.len() > 1 {
+            self.asking.as_of = None;
         }
         if !begins && accounts.has_quotas() {
             self.asking.look_again();
@@ -300,6 +322,9 @@ impl Core {
         if let Some(others) = self.autoclusters.others(seat.size) {
             task.resources.add(others);
         }
+        self.task_policy(job.size, job.priority, seat.node)
+            .write(&mut task.labels);
+        self.asking.demands.on_launch(&offer.role);
         let run = Run {
             task: task.id.clone(),
             agent: offer.agent.clone(),

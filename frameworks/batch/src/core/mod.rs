@@ -12,6 +12,7 @@
 //! - `submit`, `actions`, `matching`, `life`, `absence`: the handlers, one file per kind of input;
 //!   `launch` makes a task of a job, `container` its container and `ads` its notes, `meaning` reads
 //!   status updates.
+//! - `demand`: idle jobs as the master is told of them; `teams`: the role of an accounting group.
 //! - `jobs`: all unfinished ones; `room`: what is left of an offer.
 //! - `gathering`: offers for a parallel job; `nodes`: how its nodes go and end.
 //! - [`outcome`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`]; [`kept`]: files in the
@@ -30,6 +31,7 @@ mod asking;
 mod autoclusters;
 pub mod checkpoints;
 pub(crate) mod container;
+mod demand;
 pub mod event_log;
 mod gathering;
 pub mod idle;
@@ -50,13 +52,14 @@ mod policies;
 pub mod record;
 mod room;
 mod submit;
+mod teams;
 pub mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use std::time::Duration;
 
-use allotment_framework_sdk::{Call, InverseOffer, Offer, Update};
+use allotment_framework_sdk::{Call, Extras, InverseOffer, Offer, Plan, Update};
 use allotment_proto::allot::{
     JobSelection, JobSpec, SetAccountRequest, SubmitJobsRequest, SubmittedCluster,
 };
@@ -169,6 +172,10 @@ pub enum Input {
     Disconnected,
     /// The master ended the framework for good.
     FrameworkEnded(String),
+    /// The master's plan; comes before each subscription and each batch of offers.
+    Plan(Plan),
+    /// The master rejected a change of roles.
+    RolesRefused,
     /// Resources to use.
     Offers(Vec<Offer>),
     /// An offer is void.
@@ -240,6 +247,8 @@ pub enum TransferProblem {
 pub enum Effect {
     /// Say this to the master.
     Call(Call),
+    /// The same with extras.
+    CallWith(Call, Extras),
     /// Answer whoever waits.
     Reply(Ticket, Answer),
     /// Transfer the output of a run, then say [`Input::Transferred`].
@@ -376,6 +385,9 @@ pub struct Core {
     framework: Option<FrameworkId>,
     connected: bool,
     asking: Asking,
+    plan: Plan,
+    teams: teams::Teams,
+    eligibility: demand::Eligibility,
     next_cluster: u32,
     /// Ids that were given out and not used yet.
     reserved: BTreeSet<u32>,
@@ -420,6 +432,9 @@ impl Core {
             framework: durable.framework.clone(),
             connected: false,
             asking: Asking::default(),
+            plan: Plan::default(),
+            teams: teams::Teams::default(),
+            eligibility: demand::Eligibility::default(),
             next_cluster: durable.next_cluster.max(1),
             reserved: BTreeSet::new(),
             next_sequence: durable.next_sequence,
@@ -468,6 +483,11 @@ impl Core {
                 self.gathering.offers.clear();
             }
             Input::FrameworkEnded(reason) => self.on_ended(now, &reason),
+            Input::Plan(plan) => {
+                self.on_plan(plan);
+                return Effects::none();
+            }
+            Input::RolesRefused => self.on_roles_refused(),
             Input::Offers(offers) => self.on_offers(now, offers),
             // What was rescinded on its way is asked for again.
             Input::Rescinded(id) => {

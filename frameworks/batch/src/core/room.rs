@@ -10,6 +10,7 @@ use super::job::Size;
 #[derive(Debug)]
 pub(super) struct Room {
     cpus_milli: u64,
+    revocable_milli: u64,
     memory_mib: u64,
     disk_mib: u64,
     gpus: u64,
@@ -23,13 +24,14 @@ pub(super) struct Room {
 
 impl Room {
     pub(super) fn of(now: Timestamp, offer: &Offer) -> Self {
-        let has = &offer.resources;
+        let has = &offer.resources.filter(|_, lot| !lot.is_revocable());
         let ports = container::usable(&has.ports());
         let away = offer
             .unavailability
             .filter(|away| away.duration.is_none_or(|long| away.start + long > now));
         Self {
             cpus_milli: has.cpus().thousandths(),
+            revocable_milli: offer.resources.revocable_cpus().thousandths(),
             memory_mib: has.mem().whole(),
             disk_mib: has.disk().whole(),
             gpus: has.scalar(&Name::GPUS).whole(),
@@ -42,7 +44,8 @@ impl Room {
 
     /// A job that does not say how long it runs goes anywhere.
     pub(super) fn fits(&self, size: Size, all: &Autoclusters) -> bool {
-        size.cpus_milli <= self.cpus_milli
+        (size.cpus_milli <= self.cpus_milli
+            || (size.revocable && size.nodes == 0 && size.cpus_milli <= self.revocable_milli))
             && size.memory_mib <= self.memory_mib
             && size.disk_mib <= self.disk_mib
             && size.runtime_secs <= self.stays
@@ -53,9 +56,14 @@ impl Room {
                 .is_none_or(|others| self.others.contains(others))
     }
 
-    /// Takes out what fits.
-    pub(super) fn take(&mut self, size: Size, all: &Autoclusters) {
-        self.cpus_milli -= size.cpus_milli;
+    /// Takes out what fits; returns whether the cores are revocable ones.
+    pub(super) fn take(&mut self, size: Size, all: &Autoclusters) -> bool {
+        let is_revocable = size.cpus_milli > self.cpus_milli;
+        if is_revocable {
+            self.revocable_milli -= size.cpus_milli;
+        } else {
+            self.cpus_milli -= size.cpus_milli;
+        }
         self.memory_mib -= size.memory_mib;
         self.disk_mib -= size.disk_mib;
         self.gpus -= size.gpus;
@@ -63,6 +71,7 @@ impl Room {
         if let Some(others) = all.others(size) {
             self.others.subtract(others);
         }
+        is_revocable
     }
 
     /// Chooses the ports of what was taken.

@@ -146,13 +146,6 @@ impl Core {
         self.jobs.get(&key)
     }
 
-    /// How many idle jobs go before this one, when it is idle itself.
-    pub fn ahead_of(&self, key: JobKey) -> Option<usize> {
-        let job = self.jobs.get(&key)?;
-        let submitted = self.clusters.get(&key.cluster)?.submitted;
-        matches!(job.state, State::Idle).then(|| self.idle.ahead(job.priority, submitted, key))
-    }
-
     /// The numbers of one owner's clusters with unfinished jobs, and of all others.
     pub fn clusters_of(&self, owner: &str) -> (Vec<u32>, Vec<u32>) {
         self.clusters

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use allotment_framework_sdk::{Call, Event, Handle, Scheduler};
+use allotment_framework_sdk::{Call, Event, Extras, Handle, Scheduler};
 use allotment_traces::Traces;
 use allotment_types::{FrameworkId, TaskId, Timestamp};
 use futures_util::FutureExt as _;
@@ -43,7 +43,7 @@ pub(crate) struct Driver {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) callers: Callers,
     /// Calls that found no room yet.
-    pub(crate) unsent: VecDeque<Call>,
+    pub(crate) unsent: VecDeque<(Call, Extras)>,
     pub(crate) traces: Traces,
 }
 
@@ -141,6 +141,9 @@ impl Driver {
             if let Event::Update(update) = &event {
                 self.traces.on_update(now, update);
             }
+            if matches!(event, Event::Subscribed { .. } | Event::Offers(_)) {
+                effects.append(self.core.step(now, Input::Plan(self.scheduler.plan())));
+            }
             if let Some(input) = input(event, &mut died) {
                 effects.append(self.core.step(now, input));
             }
@@ -229,8 +232,9 @@ impl Driver {
                 Effect::Call(mut call) => {
                     self.spool
                         .grant(&mut call, |task| self.core.access_of(task));
-                    self.say(call);
+                    self.say(call, Extras::default());
                 }
+                Effect::CallWith(call, extras) => self.say(call, extras),
                 Effect::Reply(ticket, answer) => {
                     if let Some(reply) = self.callers.replies.remove(&ticket) {
                         let _gone = reply.send(answer);
@@ -253,11 +257,11 @@ impl Driver {
     }
 
     /// In order, never waiting: the loop must go on reading events.
-    fn say(&mut self, call: Call) {
+    fn say(&mut self, call: Call, extras: Extras) {
         if !self.unsent.is_empty() {
-            self.unsent.push_back(call);
-        } else if let Err(call) = self.handle.try_call(call) {
-            self.unsent.push_back(call);
+            self.unsent.push_back((call, extras));
+        } else if let Err(unsent) = self.handle.try_call_with(call, extras) {
+            self.unsent.push_back(*unsent);
         }
     }
 
@@ -315,7 +319,7 @@ fn input(event: Event, died: &mut Option<Died>) -> Option<Input> {
         // What it concerned is reconciled: tasks that were never launched come back as lost.
         Event::Rejected { call, message } => {
             tracing::warn!(call, message, "the master refused a call");
-            None
+            (call == "UPDATE_FRAMEWORK").then_some(Input::RolesRefused)
         }
         Event::Error(message) => {
             *died = Some(Died {
@@ -330,11 +334,11 @@ fn input(event: Event, died: &mut Option<Died>) -> Option<Input> {
 }
 
 /// Says the oldest waiting call; never comes back when there is none.
-async fn say(handle: &Handle, call: Option<Call>) -> bool {
+async fn say(handle: &Handle, call: Option<(Call, Extras)>) -> bool {
     match call {
         // An ended subscription shows in its events, too.
-        Some(call) => {
-            let _ended = handle.call(call).await;
+        Some((call, extras)) => {
+            let _ended = handle.call_with(call, extras).await;
             true
         }
         None => std::future::pending().await,

@@ -94,6 +94,13 @@ impl Asker {
         may.map_err(|why| denied(&self.caller, &why))
     }
 
+    /// Whether the caller may charge jobs to a team's role.
+    pub(crate) fn runs_in(&self, role: &str) -> Result<(), Status> {
+        self.caller
+            .may(Right::Run, Object::Role(role))
+            .map_err(|why| denied(&self.caller, &why))
+    }
+
     /// What he has proved to be called, or in the clear what he says.
     fn name(&self) -> Option<&str> {
         if self.caller.is_limited() {

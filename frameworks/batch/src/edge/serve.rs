@@ -237,6 +237,28 @@ impl Batch for Server {
     ) -> Result<Response<allot::SubmitJobsResponse>, Status> {
         let asker = self.asker(&request).await?;
         let mut request = request.into_inner();
+        let specs = request.clusters.iter().flat_map(|cluster| {
+            cluster
+                .procs
+                .iter()
+                .filter_map(|run| run.changes.as_ref())
+                .chain([&cluster.template])
+        });
+        let groups: std::collections::BTreeSet<String> = specs
+            .filter_map(|spec| spec.accounting_group.clone())
+            .collect();
+        if !groups.is_empty() {
+            let teams = self.inspect(move |core| {
+                groups
+                    .iter()
+                    .filter_map(|group| core.team_of(group))
+                    .collect::<Vec<_>>()
+            });
+            teams
+                .await?
+                .iter()
+                .try_for_each(|role| asker.runs_in(role.as_str()))?;
+        }
         let request = blocking(move || {
             asker.submits(&mut request)?;
             let checked = request.clusters.iter().try_for_each(places::check);

@@ -32,6 +32,8 @@ pub(crate) struct Facts {
     gathers: Option<(JobKey, usize)>,
     /// Its accounting group has no room for it.
     is_over_quota: bool,
+    /// What the master says.
+    reason: Option<allotment_framework_sdk::plan::WaitReason>,
     surroundings: Surroundings,
 }
 
@@ -42,6 +44,7 @@ impl Facts {
             asks: core.asks(job),
             nodes: job.size.nodes,
             gathers: core.gathers_for(),
+            reason: core.wait_reason(key),
             is_over_quota: core.is_over_quota(job.size),
             surroundings: core.surroundings(crate::clock::now()),
             ports: job.size.ports,
@@ -131,6 +134,14 @@ impl Facts {
             Ok(agents) => lines.extend(self.nearest(&agents)),
             Err(error) => lines.push(format!("the agents cannot be looked at: {error}")),
         }
+        // The lines above say more about a job that fits nowhere.
+        if let Some(reason) = self
+            .reason
+            .as_ref()
+            .filter(|reason| !["too-large", "no-agent"].contains(&reason.kind.as_str()))
+        {
+            lines.extend([reason.cause.clone(), reason.advice.clone()]);
+        }
         match self.ahead {
             Some(0) => lines.push("it is the first in its queue".to_owned()),
             Some(n) => lines.push(format!("{n} idle jobs go before it")),
@@ -210,6 +221,13 @@ impl Facts {
             agent.unused.contains(asks) && agent.unused.ports().count() >= self.ports
         };
         if let Some(agent) = active.iter().find(has_room) {
+            if self.reason.is_some()
+                || self.is_over_quota
+                || self.short.is_some()
+                || self.ahead > Some(0)
+            {
+                return vec![format!("it asks {asks}")];
+            }
             return vec![format!(
                 "it asks {asks}, and agent {} has room; an offer must come first",
                 agent.hostname

@@ -18,6 +18,7 @@ use super::macros::Macros;
 use super::quote;
 use super::values::{boolean, expression, file_transfer, integer, list, on_success, unquoted};
 use super::world::World;
+use crate::core::job::ALLOW_REVOCABLE;
 use crate::core::outcome::is_inside;
 
 /// Builds the jobs of one `queue` statement.
@@ -149,6 +150,23 @@ impl<'a> Builder<'a> {
             let seconds = arith::evaluate(&said?.1)?.as_i64()?;
             u64::try_from(seconds).ok().filter(|seconds| *seconds > 0)
         });
+        if let Some((_, value)) = attributes
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(ALLOW_REVOCABLE))
+        {
+            let names = ["+AllowRevocable", "my.allowrevocable"];
+            match value.trim().to_ascii_lowercase().as_str() {
+                "true" if spec.parallel.is_some() => reader.refuse_as(
+                    &names,
+                    "parallel jobs cannot use revocable cores; remove it",
+                ),
+                "true" | "false" => {}
+                _ => reader.refuse_as(
+                    &names,
+                    &format!("{value:.100} is invalid; write true or false"),
+                ),
+            }
+        }
         spec.attributes = variables(attributes);
         Self::read_asks(reader, &mut spec);
         self.read_policies(reader, &mut spec);

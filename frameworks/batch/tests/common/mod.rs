@@ -186,7 +186,7 @@ impl Queue {
     pub(crate) fn calls(&mut self) -> Vec<Call> {
         let mut calls = Vec::new();
         self.effects.then.retain(|effect| match effect {
-            Effect::Call(call) => {
+            Effect::Call(call) | Effect::CallWith(call, _) => {
                 calls.push(call.clone());
                 false
             }

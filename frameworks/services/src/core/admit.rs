@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use allotment_proto::policy::PRIORITY;
 use allotment_types::Role;
 
-use super::answer::Answer;
+use super::answer::{Answer, Warning};
 use super::app::App;
 use super::change::Target;
 use super::id::AppId;
@@ -17,7 +18,28 @@ impl Core {
         self.check_kind(&app.id, app.kind())?;
         self.settle_role(app, present, enforces_role)?;
         self.check_secrets(app)?;
+        if let Some(text) = app
+            .labels
+            .get(PRIORITY)
+            .filter(|text| text.parse::<i32>().is_err())
+        {
+            return Err(Answer::invalid(
+                "/labels",
+                format!("{PRIORITY} is \"{text:.100}\"; use an integer"),
+            ));
+        }
         self.check_kept_volumes(app, present)
+    }
+
+    /// What was accepted of these apps although it may keep them from running.
+    pub(super) fn warnings_about<'a>(
+        &self,
+        apps: impl Iterator<Item = &'a AppId> + Clone,
+    ) -> Vec<Warning> {
+        let too_large = apps
+            .clone()
+            .filter_map(|id| self.size_warning(&self.apps.get(id)?.spec));
+        too_large.chain(self.unknown_dependencies(apps)).collect()
     }
 
     /// An app does not become a pod, nor a pod an app.

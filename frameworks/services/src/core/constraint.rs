@@ -236,6 +236,15 @@ impl Constraint {
         }
     }
 
+    /// The most instances that may share a value of the field.
+    pub(super) fn most_per_value(&self) -> Option<u32> {
+        match self.operator {
+            Operator::MaxPer => self.number(),
+            Operator::Unique | Operator::GroupBy => (!self.is_spread()).then_some(1),
+            Operator::Cluster | Operator::Like | Operator::Unlike | Operator::Is => None,
+        }
+    }
+
     /// The number that some operators take.
     pub(super) fn number(&self) -> Option<u32> {
         self.value.as_deref().and_then(|v| v.parse().ok())
@@ -268,6 +277,11 @@ impl<'de> Deserialize<'de> for Constraint {
 pub struct Place(BTreeMap<String, String>);
 
 impl Place {
+    /// The place of an offer's agent.
+    pub fn of(offer: &allotment_framework_sdk::Offer) -> Self {
+        Self::new(&offer.hostname, &offer.attributes).within(offer.domain.as_ref())
+    }
+
     /// The place with this host name and these attributes; the first of a name counts.
     pub fn new(hostname: &str, attributes: &[Attribute]) -> Self {
         let mut fields = BTreeMap::new();

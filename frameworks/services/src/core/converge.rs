@@ -24,6 +24,8 @@ impl Core {
         loop {
             while let Some(app) = self.dirty.pop_first() {
                 self.converge(now, &app);
+                self.app_demands.remove(&app);
+                self.update_budget(&app);
             }
             if !self.advance_deployments() {
                 break;
@@ -356,6 +358,8 @@ impl Core {
         }
         self.say_roles();
         let clears_out = self.clears_out(now);
+        self.demands.keep_offers = clears_out;
+        self.say_what_waits(now);
         if !clears_out && !self.wants_offers(now) {
             if self.offer_mode != OfferMode::Suppressed {
                 self.offer_mode = OfferMode::Suppressed;
@@ -365,7 +369,7 @@ impl Core {
             self.news = false;
             return;
         }
-        self.say_what_waits(now);
+
         if self.offer_mode != OfferMode::Revived || self.news {
             self.revivals
                 .on_revive(now, self.offer_mode != OfferMode::Revived);

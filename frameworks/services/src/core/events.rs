@@ -26,9 +26,10 @@ impl Core {
             Event::Disconnected { reason } | Event::Error(reason) => {
                 self.link = Link::Away { reason };
                 self.offer_mode = OfferMode::Unknown;
-                self.said_to_wait.clear();
+                self.demands.reset();
                 self.tell("scheduler_disconnected_event", Vec::new(), json!({}));
             }
+            Event::Offers(offers) if offers.is_empty() => {}
             Event::Offers(offers) => self.on_offers(now, offers),
             // Offers are answered in the turn in which they come, so none is held.
             Event::Rescinded(_) => {}
@@ -67,7 +68,7 @@ impl Core {
     fn on_subscribed(&mut self, now: Timestamp, framework: FrameworkId) {
         self.link = Link::Up;
         self.offer_mode = OfferMode::Unknown;
-        self.said_to_wait.clear();
+        self.demands.reset();
         self.absences.on_subscribed(now);
         self.roles.on_subscribed();
         let body = json!({ "frameworkId": framework.as_str(), "master": self.settings.master });
@@ -111,6 +112,7 @@ impl Core {
         let there = |i: &Instance| i.task.as_ref().is_some_and(|task| task.agent == *agent);
         let apps = self.tasks_where(there).into_iter().map(|(app, _)| app);
         self.dirty.extend(apps);
+        self.app_demands.clear();
         self.news = true;
         self.save_absence(agent);
     }

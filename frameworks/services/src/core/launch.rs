@@ -12,6 +12,7 @@ use super::instance::Instance;
 use super::place::{self, Room};
 use super::pod;
 use super::ports::{self, Port};
+use super::waiting::policy;
 
 /// The custom executor that a task has to itself, by Marathon's name for it.
 pub(super) fn executor_of(app: &App, task: &TaskId) -> Option<ExecutorId> {
@@ -31,11 +32,16 @@ impl Room {
         let finish = |room: &mut Self, task: &mut Task| {
             let name = "MARATHON_APP_ENFORCE_GROUP_ROLE".to_owned();
             task.env.entry(name).or_insert_with(|| enforced.to_owned());
+            // An app's labels must not charge its usage to another user.
+            task.labels.remove(allotment_proto::usage::OWNER_LABEL);
             task.resources = room.take(app, &task.resources);
             room.len += place::len(task);
         };
         if let Some((mut executor, mut tasks)) = pod::group(instance, &mut self.extras) {
-            tasks.iter_mut().for_each(|task| finish(self, task));
+            for (at, task) in tasks.iter_mut().enumerate() {
+                policy(instance, at == 0).write(&mut task.labels);
+                finish(self, task);
+            }
             executor.resources = self.take(app, &executor.resources).plus(volumes);
             self.groups.push(Operation::LaunchGroup { executor, tasks });
             return;
@@ -59,6 +65,7 @@ impl Room {
         let executors = app.executor_resources.filter(|_| executor.is_some());
         let executors = executors.map_or(Resources::EMPTY, |amounts| amounts.resources());
         task.resources.subtract(&executors);
+        policy(instance, true).write(&mut task.labels);
         finish(self, &mut task);
         task.resources.add(volumes);
         if let Some(id) = executor {

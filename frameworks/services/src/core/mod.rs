@@ -76,7 +76,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::api::Update;
-use allotment_framework_sdk::{Call, Event, Extras, Pending};
+use allotment_framework_sdk::demand::Demands;
+use allotment_framework_sdk::{Call, Event, Extras, Plan};
 use allotment_types::{AgentId, Effects, FrameworkId, Random, Role, TaskId, Timestamp};
 
 use absence::Absences;
@@ -188,6 +189,8 @@ pub enum Input {
     },
     /// The master's region, if it has one; told before a subscription.
     Region(Option<String>),
+    /// The master's plan; told before each subscription and each batch of offers.
+    Plan(Plan),
     /// A registry was asked.
     Tag {
         /// From [`Effect::AskTag`].
@@ -357,7 +360,9 @@ pub struct Core {
     last_version: Version,
     offer_mode: OfferMode,
     /// The instances that the master heard to wait, by role.
-    said_to_wait: BTreeMap<Role, Vec<Pending>>,
+    demands: Demands,
+    app_demands: BTreeMap<AppId, waiting::AppDemand>,
+    plan: Plan,
     roles: roles::Roles,
     /// The master's.
     region: Option<String>,
@@ -406,7 +411,9 @@ impl Core {
             next_deployment: 0,
             last_version: Version::default(),
             offer_mode: OfferMode::Unknown,
-            said_to_wait: BTreeMap::new(),
+            demands: Demands::default(),
+            app_demands: BTreeMap::new(),
+            plan: Plan::default(),
             roles: roles::Roles::default(),
             region: None,
             news: false,
@@ -447,7 +454,10 @@ impl Core {
         self.now = now;
         let mut has_consequences = false;
         for input in inputs {
-            has_consequences |= !matches!(input, Input::Addresses { .. } | Input::Checked { .. });
+            has_consequences |= !matches!(
+                input,
+                Input::Addresses { .. } | Input::Checked { .. } | Input::Plan(_)
+            );
             self.take_in(now, input);
         }
         if has_consequences {
@@ -485,6 +495,7 @@ impl Core {
             }
             Input::Checked { task, found } => self.on_checked(&task, found),
             Input::Region(region) => self.region = region,
+            Input::Plan(plan) => self.on_cluster_plan(plan),
             Input::Removed => self.on_removed(),
             Input::Tick => self.on_tick(now),
         }

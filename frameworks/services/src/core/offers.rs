@@ -45,7 +45,14 @@ impl Core {
             self.on_plan(now, &offer.agent, offer.unavailability);
             // Until the end of this turn `agents` has only those that are not at hand.
             self.agents.remove(&offer.agent);
-            rooms.push(Room::new(offer));
+            let earmark = self
+                .plan
+                .earmark(&offer.id)
+                .map(|key| super::waiting::app_of(key).to_owned());
+            rooms.push(Room {
+                earmark,
+                ..Room::new(offer)
+            });
         }
         // Round robin over apps, so that a large app does not keep a small one waiting.
         let mut turns: VecDeque<(AppId, Vec<InstanceId>)> = self.waiting(now);
@@ -155,7 +162,7 @@ impl Core {
             });
         }
         let Some(room) = chosen.and_then(|i| rooms.get_mut(i)) else {
-            // A room that fits was passed over because its ACCEPT is full.
+            // A room that fits was passed over because its ACCEPT is full, or to spread the app.
             self.news |= verdicts.contains(&Ok(()));
             if waits_for_others {
                 let next = self.revivals.next(now);
@@ -163,7 +170,9 @@ impl Core {
             }
             if let Some(state) = self.apps.get_mut(app) {
                 for (room, verdict) in rooms.iter().zip(verdicts) {
-                    if let Err(reason) = verdict {
+                    if let Err(reason) = verdict
+                        && (room.earmark.is_none() || room.is_for(&spec))
+                    {
                         state.funnel.on_offer(now, &room.offer.agent, Some(reason));
                     }
                 }
@@ -199,7 +208,7 @@ impl Core {
 
     /// What stands against one more instance in one room, whatever the others are.
     fn fits(&self, spec: &App, role: &Role, room: &Room, peers: &Peers<'_>) -> Result<(), Reason> {
-        if room.offer.role != *role {
+        if room.offer.role != *role || (room.earmark.is_some() && !room.is_for(spec)) {
             return Err(Reason::UnfulfilledRole);
         }
         if self.is_abroad(spec, &room.place) {
@@ -230,8 +239,12 @@ impl Core {
         if rivals.is_empty() || !spec.constraints.iter().any(|c| c.is_spread()) {
             return (verdicts, false);
         }
-        let early = self.revivals.horizon(now).is_none();
-        rivals.extend(self.rivals_elsewhere(now, spec, &peers));
+        // With an earmark the master has compared all agents already.
+        let is_planned = rooms.iter().any(|room| room.is_for(spec));
+        let early = !is_planned && self.revivals.horizon(now).is_none();
+        if !is_planned {
+            rivals.extend(self.rivals_elsewhere(now, spec, &peers));
+        }
         peers.spread = Spread::new(&spec.constraints, &peers.places, rivals, early);
         for (room, verdict) in rooms.iter().zip(&mut verdicts) {
             if verdict.is_ok() && !place::suits(spec, &room.place, &peers) {
@@ -305,6 +318,7 @@ impl Core {
         });
         room.launch(instance, &volumes, enforces_role);
         self.counters.launched += 1;
+        self.demands.on_launch(&room.offer.role);
         self.save_instance(&spec.id, id);
         self.dirty.insert(spec.id.clone());
     }
@@ -383,6 +397,11 @@ fn best(
     fits: impl Fn(usize, &Room) -> bool,
 ) -> Option<usize> {
     let mut best = None;
+    // Earmarked offers come first. More of them follow for the instances that these do not hold.
+    let has_earmark = rooms
+        .iter()
+        .map_while(|room| room.earmark.as_deref())
+        .any(|app| app == spec.id.as_str());
     for (i, room) in rooms
         .iter()
         .enumerate()
@@ -390,11 +409,15 @@ fn best(
     {
         let wastes_gpus = spec.gpus == 0 && !room.left.scalar(&Name::GPUS).is_zero();
         let rank = (
+            !room.is_for(spec),
             wastes_gpus,
             per_agent.get(&room.offer.agent).copied().unwrap_or(0),
         );
+        if has_earmark && rank.0 && rank.2 > 0 {
+            continue;
+        }
         if best.is_none_or(|(lowest, _)| rank < lowest) && fits(i, room) {
-            if rank == (false, 0) {
+            if matches!(rank, (_, false, 0)) {
                 return Some(i);
             }
             best = Some((rank, i));

@@ -379,6 +379,10 @@ fn read_role(
     p: &mut Problems,
 ) -> Option<String> {
     let given = f.text("role", p)?;
+    // Marathon's default role stands for the framework's.
+    if given == "*" {
+        return Some(role.to_string());
+    }
     if !is_served(&given, id, role) {
         p.rule(
             "/role",

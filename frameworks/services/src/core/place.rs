@@ -72,6 +72,8 @@ pub struct Room {
     pub offer: Offer,
     /// What constraints see of its agent.
     pub place: Place,
+    /// The id of the only app that may use it.
+    pub earmark: Option<String>,
     /// Resources that no task of this turn took, volumes aside.
     pub left: Resources,
     /// Persistent volumes that no task of this turn took.
@@ -89,10 +91,16 @@ pub struct Room {
 }
 
 impl Room {
+    /// Whether the offer is earmarked for this app.
+    pub fn is_for(&self, app: &App) -> bool {
+        self.earmark.as_deref() == Some(app.id.as_str())
+    }
+
     /// The whole offer.
     pub fn new(offer: Offer) -> Self {
         Self {
-            place: Place::new(&offer.hostname, &offer.attributes).within(offer.domain.as_ref()),
+            place: Place::of(&offer),
+            earmark: None,
             left: (offer.resources)
                 .filter(|_, lot| lot.volume().is_none() && !lot.is_unchoppable()),
             volumes: (offer.resources).filter(|_, lot| lot.volume().is_some()),

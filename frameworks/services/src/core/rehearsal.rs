@@ -51,7 +51,11 @@ impl Core {
                 .map(|change| self.change_view(change, last.get(&change.app).copied()));
             body["changes"] = Value::Array(views.collect());
         }
-        Answer::ok(body)
+        let warnings: Vec<_> = real
+            .iter()
+            .filter_map(|change| self.size_warning(change.to.as_ref()?))
+            .collect();
+        Answer::ok(body).warning(&warnings)
     }
 
     fn change_view(&self, change: &Change, kind: Option<Kind>) -> Value {

@@ -101,6 +101,7 @@ impl Core {
         rooms: &mut [Room],
         verdicts: &mut [Result<(), Reason>],
     ) {
+        self.app_demands.remove(&spec.id);
         let volumes = self.volumes_of(spec, id);
         let home = self.instance_mut(&spec.id, id).and_then(|i| i.home.clone());
         let Some(home) = home else {
@@ -218,7 +219,8 @@ impl Core {
             };
             let mut here = rooms
                 .iter_mut()
-                .filter(|room| room.offer.agent == agent && room.offer.role == role);
+                .filter(|room| room.offer.agent == agent && room.offer.role == role)
+                .filter(|room| room.earmark.is_none() || !room.volumes.is_empty());
             let Some(first) = here.next() else {
                 continue;
             };

@@ -92,7 +92,7 @@ impl Core {
                 roles,
                 wants: Wants::default(),
             });
-            self.said_to_wait.clear();
+            self.demands.reset();
             self.news = true;
         }
     }

@@ -342,6 +342,35 @@ impl Core {
             lack.constraint = self.absence_of(room).or(lack.constraint);
             lack
         });
+        // The master also knows of quotas, reservations, preemption and where volumes are.
+        let reason = self
+            .wait_reason(app.id.as_str())
+            .filter(|reason| reason.kind != "no-agent" || app.is_resident());
+        if let Some((reason, (lack, room))) = reason.zip(found.as_ref())
+            && (lack.is_none() || app.is_resident() || reason.kind != "occupied")
+        {
+            let has_data = self
+                .fleet(&app.id)
+                .any(|i| i.task.is_none() && i.home.is_some());
+            let (cause, advice) = match reason.kind.as_str() {
+                "no-agent" if has_data => (
+                    "the agent with its persistent volumes is unavailable or excluded by its constraints",
+                    "bring that agent back, or relax the constraints",
+                ),
+                "occupied" | "too-large" if has_data => (
+                    "the agent with its persistent volumes has no room for it",
+                    "stop other apps on that agent, or request less",
+                ),
+                _ => (reason.cause.as_str(), reason.advice.as_str()),
+            };
+            lines.extend([cause.to_owned(), advice.to_owned()]);
+            let verdict = if reason.kind == "too-large" {
+                "fits-no-agent"
+            } else {
+                "fits-not-now"
+            };
+            return (verdict, lack.json(room), Some(Brief::new(cause, advice)));
+        }
         match found {
             Some((lack, room)) if !lack.is_none() => {
                 lines.push(format!(

@@ -78,7 +78,7 @@ impl Core {
         let mut answer = Answer::json(201, self.created_view(&id, &begun.id));
         answer.deployment = Some(begun.id);
         answer.location = Some(format!("/v2/apps{id}"));
-        warnings.extend(self.unknown_dependencies([&id].into_iter()));
+        warnings.extend(self.warnings_about([&id].into_iter()));
         Ok(answer.warning(&warnings))
     }
 
@@ -133,7 +133,7 @@ impl Core {
         }
         let apps: Vec<AppId> = targets.iter().map(|(id, _)| id.clone()).collect();
         let begun = self.change(now, targets, force)?;
-        warnings.extend(self.unknown_dependencies(apps.iter()));
+        warnings.extend(self.warnings_about(apps.iter()));
         Ok(begun.answer(200).warning(&warnings))
     }
 
@@ -166,7 +166,7 @@ impl Core {
         if !existed {
             answer.location = Some(format!("/v2/apps{id}"));
         }
-        warnings.extend(self.unknown_dependencies([&id].into_iter()));
+        warnings.extend(self.warnings_about([&id].into_iter()));
         Ok(answer.warning(&warnings))
     }
 

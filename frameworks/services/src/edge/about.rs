@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 
 use super::http::{Phase, START_PATIENCE, Service};
 use super::{Message, proxy};
-use crate::core::Settings;
+
 use crate::core::answer::Answer;
 
 /// Marathon's version, whose API this is: clients read it to know what they may use.
@@ -60,7 +60,7 @@ pub(super) async fn info(service: &Service) -> Answer {
         "elected": *service.phase.borrow() == Phase::Serving,
         "leader": leader_place(service),
         "frameworkId": framework,
-        "marathon_config": config(settings),
+        "marathon_config": config(service),
         "zookeeper_config": {},
         "http_config": { "http_port": port, "https_port": Value::Null },
     }))
@@ -83,14 +83,15 @@ pub(super) fn leader(service: &Service) -> Answer {
 }
 
 /// The settings that are in force, by Marathon's names.
-pub(super) fn config(settings: &Settings) -> Value {
+pub(super) fn config(service: &Service) -> Value {
+    let settings = &service.settings;
     let (min, max) = settings.service_ports;
     let mut features = vec!["external_volumes", "gpu_resources", "task_killing"];
     features.extend(settings.has_secrets.then_some("secrets"));
     json!({
         "master": settings.master,
         "framework_name": settings.name,
-        "mesos_role": settings.role.as_str(),
+        "mesos_role": service.role.get().as_str(),
         "ha": true,
         "local_port_min": min,
         "local_port_max": max,

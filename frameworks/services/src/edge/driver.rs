@@ -249,6 +249,9 @@ impl<'a> Driver<'a> {
                 let region = self.scheduler.master_domain().map(|domain| domain.region);
                 self.step(now, Input::Region(region));
             }
+            if matches!(event, Event::Subscribed { .. } | Event::Offers(_)) {
+                self.step(now, Input::Plan(self.scheduler.plan()));
+            }
             self.on_phase(&event);
             narrate(&event);
             self.step(now, Input::Event(event));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::cluster::Cluster;
+use allotment_framework_sdk::default_role::DefaultRole;
 
 use allotment_framework_sdk::security::{ASKED_BY, Caller, Door, Guard, Object, Peer, Right};
 use axum::Router;
@@ -49,6 +50,7 @@ pub(super) struct Service {
     pub(super) cluster: Option<Cluster>,
     pub(super) metrics: Metrics,
     pub(super) settings: Settings,
+    pub(super) role: DefaultRole,
     /// `host:port` by which others reach this process.
     pub(super) address: String,
     pub(super) proxy: Proxy,
@@ -112,7 +114,7 @@ async fn serve(
         _ => match (&method, uri.path().trim_matches('/')) {
             // Each process answers these for itself.
             (&Method::GET, "v2/info") => to_http(info(&service).await),
-            (&Method::GET, "config") => to_http(Answer::ok(about::config(&service.settings))),
+            (&Method::GET, "config") => to_http(Answer::ok(about::config(&service))),
             (&Method::GET, "v2/plugins") => to_http(Answer::ok(json!({ "plugins": [] }))),
             (&Method::GET, "v2/leader") => to_http(leader(&service)),
             _ => dispatch(
@@ -264,7 +266,7 @@ async fn answer(
         let state = ask(service, of_state).await?;
         rights::of_state(&caller, &request, &state)?;
     }
-    rights::check_roles(&caller, &request, service.settings.role.as_str())?;
+    rights::check_roles(&caller, &request, service.role.get().as_str())?;
     let needs_agents = match request {
         Request::Why { .. } => true,
         Request::Attention => stats(service).await.is_some_and(|stats| stats.waiting > 0),

@@ -3,6 +3,7 @@
 //! Leading begins by taking the fence over and reading the state, and ends by dropping both with
 //! everything that was under way. The process itself goes on.
 
+use allotment_framework_sdk::default_role::{self, DefaultRole};
 use allotment_framework_sdk::{Config, Election, Scheduler, Standing, Store, Terms};
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
@@ -13,11 +14,12 @@ use super::driver::{Channels, Driver, End, Outside};
 use super::http::Phase;
 use super::state::State;
 use crate::core::answer::Answer;
-use crate::core::{Core, Settings};
+use crate::core::{Core, Record, Settings};
 
 /// What this process begins with whenever it leads.
 pub(super) struct Process {
     pub(super) settings: Settings,
+    pub(super) role: DefaultRole,
     pub(super) store: Store,
     pub(super) subscription: Config,
     pub(super) outside: Outside,
@@ -55,6 +57,7 @@ impl Process {
                     Err(error) => break Err(error),
                 },
                 Standing::Follows(leader) => {
+                    self.learn_role().await;
                     let standby = Phase::Standby(leader.url);
                     if channels.phase.send_replace(standby.clone()) != standby
                         && let Phase::Standby(leader) = standby
@@ -82,6 +85,15 @@ impl Process {
         ended
     }
 
+    /// A standby reports the framework's role, too.
+    async fn learn_role(&self) {
+        if let Ok(entries) = self.store.list(default_role::KEY).await
+            && let Some(entry) = entries.first()
+        {
+            self.role.choose(Some(&entry.value), false);
+        }
+    }
+
     /// Leads, until it does no more.
     async fn lead(
         &self,
@@ -105,18 +117,41 @@ impl Process {
         };
         // From before it led, too: the first that is let in comes after the subscription.
         while channels.messages.try_recv().is_ok() {}
-        let (state, entries) = opened?;
+        let (mut state, mut entries) = opened?;
+        if let Some(name) = self.role.choose_from(&mut entries) {
+            let record = Record {
+                key: default_role::KEY.to_owned(),
+                value: Some(name),
+            };
+            state = tokio::select! {
+                written = state.write(vec![record]) => written?,
+                reason = election.lost() => return Ok(End::Lost(reason)),
+                _ = stopped.wait_for(|stop| *stop) => return Ok(End::Stopped),
+            };
+        }
+        let role = self.role.get().clone();
+        let as_new = Config {
+            roles: vec![role.clone()],
+            ..self.subscription.clone()
+        };
         let n_entries = entries.len();
         let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
-        let core = Core::load(self.settings.clone(), seed, entries)?;
+        let core = Core::load(
+            Settings {
+                role,
+                ..self.settings.clone()
+            },
+            seed,
+            entries,
+        )?;
         info!(n_entries, framework = ?core.framework(), "this process leads; state loaded");
         let subscription = Config {
             framework_id: core.framework().cloned(),
-            ..self.subscription.clone()
+            ..as_new.clone()
         };
         // Where its state is, and nowhere else.
         let scheduler = Scheduler::within(self.store.cluster(), subscription)?;
-        let subscribed = (scheduler, self.subscription.clone());
+        let subscribed = (scheduler, as_new);
         let driver = Driver::new(core, subscribed, state, self.outside.clone(), channels);
         driver.run(stop.clone(), election).await
     }

@@ -27,6 +27,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use allotment_framework_sdk::cluster::Cluster;
+use allotment_framework_sdk::default_role::DefaultRole;
 
 use allotment_framework_sdk::security::{Guard, Incoming, refuse_foreign_pages};
 use allotment_framework_sdk::{Capability, Store, Terms};
@@ -132,7 +133,9 @@ pub async fn start_with(config: Config, tags: Option<Tags>) -> Result<Running, S
     let (sender, messages) = mpsc::channel(MESSAGES_MAX);
     let metrics = metrics::Metrics::default();
     let hub = stream::Hub::new();
+    let role = DefaultRole::new(config.role.clone(), config.role_if_new.clone());
     let service = Arc::new(Service {
+        role: role.clone(),
         messages: sender,
         phase: phases.clone(),
         cluster: Some(cluster),
@@ -177,6 +180,7 @@ pub async fn start_with(config: Config, tags: Option<Tags>) -> Result<Running, S
     let main = tokio::spawn(async move {
         let registries = registries::Registries::new(tags);
         let process = leadership::Process {
+            role,
             settings: Settings {
                 asks_tags: registries.can_be_asked(),
                 ..Settings::from(&config)

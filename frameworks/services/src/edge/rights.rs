@@ -146,7 +146,7 @@ pub(super) fn check_roles(caller: &Caller, request: &Request, own: &str) -> Resu
     for definition in definitions(request) {
         let role = definition["role"]
             .as_str()
-            .filter(|role| *role != own)
+            .filter(|role| *role != own && *role != "*")
             .map(Object::Role);
         let enforced = definition["enforceRole"]
             .is_boolean()

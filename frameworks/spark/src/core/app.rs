@@ -59,8 +59,6 @@ pub(super) struct Live {
     /// Executors with a task, and what they hold.
     pub(super) n_executors: usize,
     pub(super) milli_cpus: u64,
-    /// Since when pods wait and none was launched.
-    pub(super) unserved_since: Timestamp,
     pub(super) heard: Timestamp,
     /// It is known from the store alone: its driver may not know the way to this process.
     pub(super) inherited: bool,

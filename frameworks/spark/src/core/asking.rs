@@ -1,30 +1,23 @@
-//! What is asked of the master.
-//!
-//! Pods of one shape are a demand: whole executors are offered, and what comes free is kept until one
-//! fits. A role has room for one demand, so with several shapes it takes ordinary offers and says which
-//! tasks wait.
+//! Waiting pods as demand for the master: one entry for each application and shape.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use allotment_framework_sdk::{Call, Demand, Pending, Resources, Role, Wants};
+use allotment_framework_sdk::demand::{AgentGroup, Demands, ENTRIES_MAX, RunTime, Waiting};
+use allotment_framework_sdk::{Call, Plan, Role, Wants};
 
-use super::Core;
 use super::app::App;
-use super::pod::Shape;
+use super::{Core, Effect};
 
-/// The most shapes of a role that the master is told.
-const SHAPES_MAX: usize = 16;
 /// The most roles that the master lets a framework have; further ones wait for a place.
 const ROLES_MAX: usize = 1000;
-/// How long the first in line is passed over before it has a turn of its own, and how long that lasts.
-const TURN_SECS: u64 = 30;
 
 /// What the master last heard.
 #[derive(Debug)]
 pub(super) struct Asking {
     default_role: Role,
-    /// The roles that are subscribed, and what was said to wait in each; `None`: to be said again.
-    said: BTreeMap<Role, Option<Vec<(Shape, usize)>>>,
+    subscribed: BTreeSet<Role>,
+    pub(super) demands: Demands,
     /// Whether offers are wanted; `None`: not said on this connection.
     wanting: Option<bool>,
     /// Roles in which something else may wait than was said.
@@ -39,7 +32,8 @@ impl Asking {
     pub(super) fn new(default_role: Role) -> Self {
         Self {
             default_role,
-            said: BTreeMap::new(),
+            subscribed: BTreeSet::new(),
+            demands: Demands::default(),
             wanting: None,
             changed: BTreeSet::new(),
             woken: false,
@@ -50,14 +44,6 @@ impl Asking {
     /// A new subscription: the master knows nothing of what is wanted.
     pub(super) fn begin_anew(&mut self) {
         *self = Self::new(self.default_role.clone());
-    }
-
-    /// An offer uses up a part of the demand, whatever becomes of it.
-    pub(super) fn on_offer(&mut self, role: &Role) {
-        if let Some(said) = self.said.get_mut(role) {
-            *said = None;
-            self.changed.insert(role.clone());
-        }
     }
 }
 
@@ -70,35 +56,55 @@ impl Core {
         apps
     }
 
-    fn waiting_in(&self, role: &Role) -> Vec<(Shape, usize)> {
+    fn waiting_in(&self, role: &Role) -> Vec<Waiting> {
         let line = self.in_line(role);
-        let mut shapes: Vec<(Shape, usize)> = Vec::new();
-        for (shape, pods) in line.iter().flat_map(|(_, app)| &app.live.waiting) {
-            match shapes.iter().position(|(known, _)| known == shape) {
-                Some(i) => shapes[i].1 += pods.len(),
-                None if shapes.len() < SHAPES_MAX => shapes.push((*shape, pods.len())),
-                None => {}
+        let mut entries = Vec::new();
+        for (at, (id, app)) in line.iter().enumerate().take(ENTRIES_MAX) {
+            let shuns = |agent| app.live.shuns(agent, self.now);
+            let eligible = app.live.shunned.keys().any(shuns).then(|| {
+                AgentGroup::only(
+                    self.plan
+                        .agents
+                        .keys()
+                        .filter(|agent| !shuns(agent))
+                        .cloned(),
+                )
+            });
+            for (shape, pods) in &app.live.waiting {
+                let mut entry =
+                    Waiting::new(shape.demand_key(id), vec![shape.stated()], pods.len());
+                entry.tasks[0].eligible.clone_from(&eligible);
+                // It keeps its turn until it has as many cores as the next application.
+                let lead = line
+                    .get(at + 1)
+                    .map(|(_, next)| next.live.milli_cpus - app.live.milli_cpus);
+                entry.ahead = lead.and_then(|lead| u32::try_from(lead / shape.milli_cpus + 1).ok());
+                match pods
+                    .values()
+                    .next()
+                    .and_then(|key| self.pods.get(key))
+                    .filter(|pod| pod.is_driver)
+                {
+                    Some(driver) => {
+                        entry
+                            .tasks
+                            .extend(self.first_executor(driver).map(|shape| shape.stated()));
+                        entry.run_time = RunTime::Unlimited;
+                    }
+                    None => entry.spread = true,
+                }
+                entries.push(entry);
             }
         }
-        if shapes.len() > 1
-            && let Some(shape) = self.turn_of(&line)
-        {
-            return vec![(shape, 1)];
-        }
-        shapes
+        entries.truncate(ENTRIES_MAX);
+        entries
     }
 
-    /// Smaller executors of the same role would take each core as it comes free, so the first in line
-    /// has turns in which its shape alone is asked for. They hold others up, and get rarer while they
-    /// bring nothing; what could never run has none.
-    fn turn_of(&self, line: &[(&String, &App)]) -> Option<Shape> {
-        let survey = self.survey.as_ref()?;
-        let mut all = line
-            .iter()
-            .flat_map(|(_, app)| app.live.waiting.keys().map(move |shape| (app, shape)));
-        let (app, shape) = all.find(|(app, shape)| survey.could_hold(&app.role, **shape))?;
-        let n_turns = self.now.since(app.live.unserved_since).as_secs() / TURN_SECS;
-        (n_turns.is_power_of_two() && app.live.shunned.is_empty()).then_some(*shape)
+    pub(super) fn on_plan(&mut self, plan: Plan) {
+        if !Arc::ptr_eq(&self.plan.agents, &plan.agents) {
+            self.asking.changed.extend(self.line.keys().cloned());
+        }
+        self.plan = plan;
     }
 
     /// Says what changed of what is wanted.
@@ -106,17 +112,16 @@ impl Core {
         if !self.connected {
             return;
         }
-        let is_new = |role| self.line.contains_key(role) && !self.asking.said.contains_key(role);
-        if self.asking.said.is_empty() || self.asking.changed.iter().any(is_new) {
+        let is_new = |role| self.line.contains_key(role) && !self.asking.subscribed.contains(role);
+        if self.asking.subscribed.is_empty() || self.asking.changed.iter().any(is_new) {
             self.subscribe_roles();
         }
         for role in std::mem::take(&mut self.asking.changed) {
-            let waiting = self.waiting_in(&role);
-            if let Some(said) = self.asking.said.get_mut(&role)
-                && said.as_ref() != Some(&waiting)
-            {
-                *said = Some(waiting.clone());
-                self.demand(role, &waiting);
+            if self.asking.subscribed.contains(&role) {
+                let waiting = self.waiting_in(&role);
+                let call = self.asking.demands.state(&role, waiting);
+                self.out
+                    .extend(call.map(|(call, extras)| Effect::CallWith(call, extras)));
             }
         }
         let wanting = !self.line.is_empty();
@@ -144,42 +149,16 @@ impl Core {
                 roles.insert(role.clone());
             }
         }
-        if roles.iter().eq(self.asking.said.keys()) {
+        if roles == self.asking.subscribed {
             return;
         }
         self.call(Call::Update {
             roles: roles.iter().cloned().collect(),
             wants: Wants::default(),
         });
-        self.asking.said = roles.iter().map(|role| (role.clone(), None)).collect();
+        self.asking.demands.reset();
+        self.asking.demands.watch_agents = true;
+        self.asking.subscribed.clone_from(&roles);
         self.asking.changed = roles;
-    }
-
-    fn demand(&mut self, role: Role, waiting: &[(Shape, usize)]) {
-        let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-        let demand = match *waiting {
-            [] => Some(Demand {
-                bundle: Resources::EMPTY,
-                count: 0,
-                hole: false,
-            }),
-            [(shape, n)] => Some(Demand {
-                bundle: shape.bundle(),
-                count: count(n),
-                hole: true,
-            }),
-            _ => None,
-        };
-        if demand.is_none() {
-            let tasks = waiting.iter().map(|(shape, n)| Pending {
-                task: shape.bundle(),
-                count: count(*n),
-            });
-            self.call(Call::Pending {
-                role: role.clone(),
-                tasks: Some(tasks.collect()),
-            });
-        }
-        self.call(Call::Demand { role, demand });
     }
 }

@@ -104,7 +104,6 @@ impl Core {
         match &pod.state {
             State::Waiting => {
                 if app.live.waiting.is_empty() {
-                    app.live.unserved_since = self.now;
                     self.line
                         .entry(app.role.clone())
                         .or_default()

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use allotment_framework_sdk::demand::{PRIORITY_INTERACTIVE, RunTime, TaskPolicy};
+use allotment_framework_sdk::proto::usage::OWNER_LABEL;
 use allotment_framework_sdk::{Command, Name, Ranges, Task, Uri};
 
 use super::Core;
@@ -64,6 +66,27 @@ impl Core {
             }
         }
         let ports = Ranges::new(run.ports.iter().map(|port| (*port, *port)));
+        let mut labels = BTreeMap::from([(APP.to_owned(), pod.app.clone())]);
+        labels.extend(
+            self.apps
+                .get(&pod.app)?
+                .owner
+                .clone()
+                .map(|owner| (OWNER_LABEL.to_owned(), owner)),
+        );
+        // A driver ends only after its executors have run, so nothing may wait for it.
+        let (priority, run_time) = if pod.is_driver {
+            (PRIORITY_INTERACTIVE, RunTime::Unlimited)
+        } else {
+            (0, RunTime::Unknown)
+        };
+        TaskPolicy {
+            priority,
+            run_time,
+            demand: Some(pod.shape.demand_key(&pod.app)),
+            budget: None,
+        }
+        .write(&mut labels);
         Some(Task {
             name: pod.name.clone(),
             env,
@@ -72,7 +95,7 @@ impl Core {
             kill_grace: Some(Duration::from_secs(
                 program.grace_secs.clamp(GRACE_SECS.0, GRACE_SECS.1),
             )),
-            labels: [(APP.to_owned(), pod.app.clone())].into(),
+            labels,
             ..Task::new(
                 run.task.clone(),
                 pod.shape.scalars().with_ranges(Name::PORTS, ports),

@@ -275,7 +275,7 @@ fn shape(resources: &Value, n_ports: u8) -> Result<Shape, String> {
 
 /// A quantity of Kubernetes in whole `unit`s, rounded up.
 #[expect(clippy::cast_possible_truncation, reason = "the range is checked")]
-fn quantity(text: &str, unit: f64) -> Option<u64> {
+pub(super) fn quantity(text: &str, unit: f64) -> Option<u64> {
     let number = text.trim_end_matches(char::is_alphabetic);
     let power = |prefixes: [&'static str; 4]| {
         (1..)

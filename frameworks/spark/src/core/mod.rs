@@ -5,9 +5,11 @@
 //! - `app`, `pod`: what is known; `books`: the one way to change it; `record`: what is durable.
 //! - `asking`: what is demanded of the master; `offers`: which pod goes where; `launch`: a pod as a
 //!   task, which `start.sh` begins.
+//! - `admission`: the room that a driver needs.
 //! - `life`: what becomes of pods when tasks end, agents go and drivers fall silent.
 //! - [`view`], `why`: what people see; `survey`: what the cluster has.
 
+mod admission;
 mod api;
 mod app;
 mod asking;
@@ -32,7 +34,9 @@ use std::time::Duration;
 
 use allotment_framework_sdk::types::Effects;
 use allotment_framework_sdk::types::random::Random;
-use allotment_framework_sdk::{Bytes, Call, Event, FrameworkId, Role, TaskId, Timestamp};
+use allotment_framework_sdk::{
+    Bytes, Call, Event, Extras, FrameworkId, Plan, Role, TaskId, Timestamp,
+};
 
 use self::app::{App, ConfigMap};
 use self::pod::Pod;
@@ -52,6 +56,8 @@ const SWEEP_EVERY: Duration = Duration::from_secs(5);
 pub enum Input {
     /// The SDK says something.
     Event(Event),
+    /// The master's plan; comes before each subscription and each batch of offers.
+    Plan(Plan),
     /// Somebody asks what he has the right to ask.
     Request(RequestId, Request),
     /// Whoever watched has gone.
@@ -69,6 +75,8 @@ pub enum Input {
 pub enum Effect {
     /// Say this to the master.
     Call(Call),
+    /// The same with extras.
+    CallWith(Call, Extras),
     /// Answer a request.
     Answer(RequestId, Answer),
     /// Send lines of JSON to whoever watches.
@@ -111,6 +119,7 @@ pub struct Core {
     /// Namespace and selector of each watch, by the application that it names; `""`: none.
     watches: BTreeMap<String, BTreeMap<RequestId, (String, Selector)>>,
     asking: asking::Asking,
+    plan: Plan,
     survey: Option<Survey>,
     kept: record::Kept,
     /// Kubernetes' resource version. Never below the time in microseconds, so it grows across restarts.
@@ -137,6 +146,7 @@ impl Core {
             watches: BTreeMap::new(),
             asking: asking::Asking::new(role),
             survey: None,
+            plan: Plan::default(),
             kept: record::Kept::default(),
             version: 0,
             swept: now,
@@ -161,6 +171,7 @@ impl Core {
                 !watches.is_empty()
             }),
             Input::Survey(survey) => self.survey = Some(survey),
+            Input::Plan(plan) => self.on_plan(plan),
             Input::Removed => self.on_removed(),
             Input::Tick => self.sweep(),
         }

@@ -1,11 +1,12 @@
 //! Which pod goes where. Every offer is answered at once.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_framework_sdk::{Call, InverseOffer, Offer, Resources, Task, TaskId, Unavailability};
 
 use super::Core;
-use super::pod::{Run, State};
+use super::pod::{Pod, Run, Shape, State};
 
 /// How long what fits no waiting pod is not offered again; a new shape ends that.
 const REFUSE_FOR: Duration = Duration::from_secs(2);
@@ -16,11 +17,21 @@ const ASK_AGAIN: Duration = Duration::from_secs(30);
 const ACCEPT_LEN_MAX: usize = 4 * 1024 * 1024;
 
 impl Core {
-    pub(super) fn on_offers(&mut self, offers: Vec<Offer>) {
+    pub(super) fn on_offers(&mut self, mut offers: Vec<Offer>) {
+        let earmarked: BTreeSet<String> = offers
+            .iter()
+            .filter_map(|offer| Some(self.plan.earmark(&offer.id)?.to_owned()))
+            .collect();
+        // A driver takes the smaller of its offers and leaves the other to its executor.
+        offers.sort_by_key(|offer| {
+            (
+                self.plan.earmark(&offer.id).is_none(),
+                offer.resources.cpus(),
+            )
+        });
         for offer in offers {
-            self.asking.on_offer(&offer.role);
-            let tasks = self.fill(&offer);
-            let is_useless = tasks.is_empty() && self.line.contains_key(&offer.role);
+            let tasks = self.fill(&offer, &earmarked);
+            let is_useless = tasks.is_empty() && earmarked.is_empty();
             self.asking.filtered |= is_useless;
             self.call(Call::Accept {
                 agent: offer.agent,
@@ -35,7 +46,7 @@ impl Core {
         }
     }
 
-    fn fill(&mut self, offer: &Offer) -> Vec<Task> {
+    fn fill(&mut self, offer: &Offer, earmarked: &BTreeSet<String>) -> Vec<Task> {
         let mut tasks = Vec::new();
         if offer.unavailability.is_some_and(|away| self.is_near(away)) {
             return tasks;
@@ -43,7 +54,7 @@ impl Core {
         let mut room = offer.resources.flattened();
         let mut len = 0;
         while len < ACCEPT_LEN_MAX
-            && let Some(key) = self.next_for(offer, &room)
+            && let Some(key) = self.next_for(offer, &room, earmarked)
             && let Some(task) = self.launch(&key, offer, &room)
         {
             room.subtract(&task.resources);
@@ -54,17 +65,34 @@ impl Core {
     }
 
     /// The oldest pod that fits, of the first application in line that has one.
-    fn next_for(&self, offer: &Offer, room: &Resources) -> Option<String> {
+    /// Pods with `earmarked` offers at hand use only those, which spreads them.
+    fn next_for(
+        &self,
+        offer: &Offer,
+        room: &Resources,
+        earmarked: &BTreeSet<String>,
+    ) -> Option<String> {
         let line = self.in_line(&offer.role).into_iter();
         line.filter(|(_, app)| !app.live.shuns(&offer.agent, self.now))
-            .find_map(|(_, app)| {
+            .find_map(|(id, app)| {
+                let may_use = |shape: &Shape, pod: &Pod| match self.plan.earmark(&offer.id) {
+                    Some(key) => key == shape.demand_key(id),
+                    None if pod.is_driver && self.plan.is_supported => {
+                        self.first_executor(pod).is_none()
+                    }
+                    None => earmarked.is_empty() || !earmarked.contains(&shape.demand_key(id)),
+                };
                 let fitting = app
                     .live
                     .waiting
                     .iter()
                     .filter(|(shape, _)| shape.fits(room));
                 let (_, key) = fitting
-                    .filter_map(|(_, pods)| pods.first_key_value())
+                    .filter_map(|(shape, pods)| {
+                        pods.first_key_value().filter(|(_, key)| {
+                            self.pods.get(*key).is_some_and(|pod| may_use(shape, pod))
+                        })
+                    })
                     .min()?;
                 Some(key.clone())
             })
@@ -94,7 +122,7 @@ impl Core {
             leaving: None,
         };
         let task = self.task(pod, &run, &offer.agent_url)?;
-        self.apps.get_mut(&pod.app)?.live.unserved_since = self.now;
+        self.asking.demands.on_launch(&offer.role);
         self.change_pod(key, |pod| pod.state = State::Launched(run));
         self.stats.launched += 1;
         Some(task)

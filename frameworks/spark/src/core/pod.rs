@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use allotment_framework_sdk::{AgentId, Fixed, Name, Ranges, Resources, TaskId, Timestamp};
+use allotment_framework_sdk::{AgentId, Fixed, Resources, TaskId, Timestamp, demand};
 use serde::{Deserialize, Serialize};
 
 use super::manifest::Program;
@@ -32,10 +32,16 @@ impl Shape {
         )
     }
 
-    /// As the master is told: of ports only their number counts.
-    pub(super) fn bundle(self) -> Resources {
-        let ports = (1..=u64::from(self.n_ports)).map(|port| (port, port));
-        self.scalars().with_ranges(Name::PORTS, Ranges::new(ports))
+    /// As the master is told.
+    pub(super) fn stated(self) -> demand::Shape {
+        let mut shape = demand::Shape::new(self.scalars());
+        shape.any_ports = self.n_ports.into();
+        shape
+    }
+
+    /// The key of an application's waiting pods of this shape.
+    pub(super) fn demand_key(self, app: &str) -> String {
+        format!("{app} ({self})")
     }
 
     pub(super) fn fits(self, room: &Resources) -> bool {

@@ -62,13 +62,4 @@ impl Survey {
             })
         })
     }
-
-    /// Whether an agent and the role's quota would hold this shape if nothing else ran.
-    pub(super) fn could_hold(&self, role: &Role, shape: Shape) -> bool {
-        let mut limits = self.above(role).flat_map(|share| &share.limits);
-        limits.all(|(name, limit)| shape.scalars().scalar(name) <= *limit)
-            && self
-                .nearest(|room| &room.total, role, shape)
-                .is_some_and(|room| shape.fits(&room))
-    }
 }

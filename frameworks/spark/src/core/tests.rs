@@ -29,7 +29,7 @@ impl Process {
         let mut calls = Vec::new();
         for effect in effects.then {
             match effect {
-                Effect::Call(call) => calls.push(call),
+                Effect::Call(call) | Effect::CallWith(call, _) => calls.push(call),
                 Effect::Answer(_, answer) => self.answer = Some(answer),
                 Effect::Tell(_, line) => {
                     let event: Value = serde_json::from_slice(&line).unwrap();
@@ -185,17 +185,17 @@ fn what_waits_is_a_demand_and_applications_of_a_role_take_turns() {
     assert!(story.cluster.is_suppressed());
     story.wants("a", 0..5, "1");
     story.wants("b", 0..2, "1000m");
-    let demand = story.cluster.demand().unwrap();
+    let pending = &story.cluster.pending().unwrap()[0];
     assert_eq!(
-        (&demand.bundle, demand.count, demand.hole),
-        (&"cpus:1; mem:1408".parse().unwrap(), 7, true)
+        (&pending.task, pending.count),
+        (&"cpus:1; mem:1408".parse().unwrap(), 7)
     );
     let launched = story.offer();
     assert_eq!(
         launched.iter().map(|task| &task[..3]).collect::<Vec<_>>(),
         ["a-0", "b-0", "a-1", "b-1"]
     );
-    assert_eq!(story.cluster.demand().unwrap().count, 3);
+    assert_eq!(story.cluster.pending().unwrap()[0].count, 3);
     story.ask(
         "DELETE",
         "pods?labelSelector=spark-app-selector=a,spark-role=executor",
@@ -209,25 +209,14 @@ fn what_waits_is_a_demand_and_applications_of_a_role_take_turns() {
 }
 
 #[test]
-fn a_large_executor_has_turns_of_its_own_and_an_impossible_one_holds_nobody_up() {
+fn an_impossible_executor_holds_nobody_up() {
     let mut story = Story::new();
     story.wants("huge", 0..1, "64");
     story.wants("small", 0..9, "1");
     assert_eq!(story.offer().len(), 4);
     story.wants("large", 0..1, "3");
     story.survey(Vec::new());
-    assert_eq!(
-        (
-            story.cluster.demand(),
-            story.cluster.pending().unwrap().len()
-        ),
-        (None, 3)
-    );
-    story.pass(30);
-    assert_eq!(
-        story.cluster.demand().unwrap().bundle.cpus(),
-        Fixed::units(3)
-    );
+    assert_eq!(story.cluster.pending().unwrap().len(), 3);
     assert!(
         story
             .app("huge")
@@ -451,7 +440,7 @@ fn why_names_the_obstacle_who_profits_and_the_remedy() {
     for words in [
         "2 executors wait for cpus 1, mem 1408 MiB: no agent has that much free",
         "role web holds cpus 2",
-        "higher weight",
+        "more agents",
     ] {
         assert!(lines.contains(words), "{lines}");
     }

@@ -51,7 +51,7 @@ impl Core {
         let shape = app.live.waiting.keys().next()?;
         Some(format!(
             "{who} for {shape}: {}",
-            self.obstacle(&app.role, *shape).cause
+            self.obstacle(app, *shape).cause
         ))
     }
 
@@ -74,7 +74,7 @@ impl Core {
             }
         }
         if let Some(shape) = app.live.waiting.keys().next() {
-            let obstacle = self.obstacle(&app.role, *shape);
+            let obstacle = self.obstacle(app, *shape);
             if obstacle.is_contended {
                 lines.extend(
                     self.survey
@@ -105,7 +105,8 @@ impl Core {
         lines
     }
 
-    fn obstacle(&self, role: &Role, shape: Shape) -> Obstacle {
+    fn obstacle(&self, app: &App, shape: Shape) -> Obstacle {
+        let role = &app.role;
         let plain = |cause: &str, remedy: &str| Obstacle {
             cause: cause.to_owned(),
             remedy: remedy.to_owned(),
@@ -116,6 +117,24 @@ impl Core {
             remedy,
             is_contended: true,
         };
+        let pod = app
+            .live
+            .waiting
+            .get(&shape)
+            .and_then(|pods| self.pods.get(pods.values().next()?));
+        if let Some(pod) = pod.filter(|_| self.connected)
+            && let Some(reason) = self.plan.reason(&shape.demand_key(&pod.app))
+            && (pod.is_driver
+                || self.survey.is_none()
+                || !["too-large", "no-agent"].contains(&reason.kind.as_str()))
+        {
+            let rule = if pod.is_driver {
+                "a driver starts only with room for an executor, and "
+            } else {
+                ""
+            };
+            return contended(format!("{rule}{}", reason.cause), reason.advice.clone());
+        }
         let Some(survey) = self.survey.as_ref().filter(|_| self.connected) else {
             return plain(
                 "no master answers",
@@ -164,9 +183,7 @@ impl Core {
                     "no agent has that much free; the nearest has {}",
                     brief(free)
                 ),
-                format!(
-                    "more agents, a higher weight or a guarantee for role {role} (`allot role`), or {SMALLER}"
-                ),
+                format!("more agents, or {SMALLER}"),
             ),
             _ => contended(
                 "there is room, which is being offered, or is kept for others".to_owned(),

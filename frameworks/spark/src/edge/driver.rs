@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use allotment_framework_sdk::store::fence::Fence;
 use allotment_framework_sdk::types::Effects;
-use allotment_framework_sdk::{Bytes, Call, Cluster, Config, Ending, Event, Scheduler};
+use allotment_framework_sdk::{
+    Bytes, Call, Cluster, Config, Ending, Event, Extras, Role, Scheduler,
+};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
@@ -38,6 +40,8 @@ pub(super) struct Leader {
     messages: mpsc::Sender<Message>,
     /// `None` in the clear.
     pub(super) signer: Option<Arc<Signer>>,
+    /// The role of applications that name none.
+    pub(super) role: Role,
 }
 
 impl Leader {
@@ -100,6 +104,7 @@ pub(super) struct Driver<'a> {
 fn subscribe(process: &Process, core: &Core) -> anyhow::Result<Scheduler> {
     let subscription = Config {
         framework_id: core.framework().cloned(),
+        roles: vec![process.role.get().clone()],
         ..process.config.subscription()
     };
     // Where its state is, and nowhere else.
@@ -120,6 +125,7 @@ impl<'a> Driver<'a> {
             subscribed: false,
             leader: Leader {
                 messages: sender,
+                role: process.role.get().clone(),
                 signer: signer.map(Arc::new),
             },
             messages,
@@ -191,6 +197,9 @@ impl<'a> Driver<'a> {
                 }
                 _ => {}
             }
+            if matches!(event, Event::Subscribed { .. } | Event::Offers(_)) {
+                self.step(Input::Plan(self.scheduler.plan()));
+            }
             self.step(Input::Event(event));
         }
         if self
@@ -239,7 +248,8 @@ impl<'a> Driver<'a> {
     async fn perform(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
-                Effect::Call(call) => self.say(call).await,
+                Effect::Call(call) => self.say(call, Extras::default()).await,
+                Effect::CallWith(call, extras) => self.say(call, extras).await,
                 Effect::Answer(id, answer) => {
                     if let Some(reply) = self.replies.remove(&id) {
                         let _ = reply.send(answer);
@@ -263,12 +273,12 @@ impl<'a> Driver<'a> {
     }
 
     /// Events are read on meanwhile: the connection may wait for that before it takes calls.
-    async fn say(&mut self, call: Call) {
+    async fn say(&mut self, call: Call, extras: Extras) {
         let handle = self.scheduler.handle();
         let hearing = async { while self.scheduler.next_batch(&mut self.events).await > 0 {} };
         tokio::select! {
             biased;
-            _ = handle.call(call) => {}
+            _ = handle.call_with(call, extras) => {}
             () = hearing => {}
         }
     }

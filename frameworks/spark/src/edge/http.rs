@@ -173,8 +173,8 @@ impl Service {
                 leader.ask(Request::Remove((*id).to_owned()), None).await
             }
             (&Method::GET, ["v1", "site", namespace]) => {
-                let scope = Scope::of(namespace, &self.config.role)
-                    .map_err(|why| Answer::refuse(400, why))?;
+                let scope =
+                    Scope::of(namespace, &leader.role).map_err(|why| Answer::refuse(400, why))?;
                 visitor.may(Right::Run, Object::Role(scope.role.as_str()))?;
                 Answer::ok(json!(Site {
                     shared: self.config.shared.clone(),
@@ -227,7 +227,7 @@ impl Service {
             (head.method.as_str(), head.uri.path()),
             &query,
             &body,
-            &self.config.role,
+            &leader.role,
         )?;
         let role = scope.role.clone();
         let right = if head.method == Method::GET {

@@ -1,6 +1,7 @@
 //! Of several processes of one name one leads. Leading begins by taking the fence over and reading the
 //! state, and ends by dropping both, at any point: what was not durable was not answered.
 
+use allotment_framework_sdk::default_role::{self, DefaultRole};
 use allotment_framework_sdk::store::fence::{Fence, FenceError, LEADER};
 use allotment_framework_sdk::{Cluster, Election, Standing, Store, Terms};
 use tokio::sync::watch;
@@ -24,6 +25,7 @@ pub(super) enum Phase {
 
 pub(super) struct Process {
     pub(super) config: Config,
+    pub(super) role: DefaultRole,
     pub(super) store: Store,
     pub(super) cluster: Cluster,
     pub(super) phase: watch::Sender<Phase>,
@@ -100,8 +102,13 @@ impl Process {
                 .write(vec![(token::KEY.to_owned(), secret.clone())])
                 .await?;
         }
+        if let Some(name) = self.role.choose_from(&mut entries) {
+            fence = fence
+                .write(vec![(default_role::KEY.to_owned(), Some(name))])
+                .await?;
+        }
         let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
-        let core = Core::load(self.config.role.clone(), seed, clock::now(), entries)?;
+        let core = Core::load(self.role.get().clone(), seed, clock::now(), entries)?;
         info!(framework = ?core.framework(), "this process leads; state loaded");
         Driver::new(self, core, secret.as_deref().map(Signer::new))?
             .run(fence)

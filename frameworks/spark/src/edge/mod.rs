@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_framework_sdk::default_role::DefaultRole;
 use allotment_framework_sdk::security::{Incoming, refuse_foreign_pages};
 use allotment_framework_sdk::{Cluster, Store};
 use tokio::sync::watch;
@@ -84,6 +85,7 @@ pub async fn start(mut config: Config) -> Result<Running, StartError> {
         }
     });
     let process = leadership::Process {
+        role: DefaultRole::new(config.role.clone(), config.role_if_new.clone()),
         config,
         store,
         cluster,

@@ -137,6 +137,10 @@ impl Spark {
         });
     }
 
+    pub(crate) fn on_plan(&mut self, now: Timestamp, plan: allotment_framework_sdk::Plan) {
+        self.step(now, Input::Plan(plan));
+    }
+
     pub(crate) fn on_event(&mut self, now: Timestamp, event: &Event) -> Result<Vec<Deed>, String> {
         let mut event = event.clone();
         if let Event::Update(update) = &mut event {
@@ -207,6 +211,7 @@ impl Spark {
         let mut deeds = Vec::new();
         for effect in effects {
             match effect {
+                Effect::CallWith(call, extras) => deeds.push(Deed::CallWith(call, extras)),
                 Effect::Call(call) => deeds.push(Deed::Call(call)),
                 Effect::Answer(id, answer) => self.on_answer(id, &answer)?,
                 Effect::Tell(id, lines) => {

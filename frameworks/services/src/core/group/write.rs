@@ -119,7 +119,7 @@ impl Core {
         let mut warnings = plan.warnings;
         let targets: Vec<AppId> = plan.targets.iter().map(|(id, _)| id.clone()).collect();
         let begun = self.change_all(now, plan.targets, plan.groups, force)?;
-        warnings.extend(self.unknown_dependencies(targets.iter()));
+        warnings.extend(self.warnings_about(targets.iter()));
         Ok(begun.answer(status).warning(&warnings))
     }
 

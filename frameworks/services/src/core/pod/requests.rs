@@ -103,7 +103,7 @@ impl Core {
                 format!("'{meant}' does not match definition's id ('{named}')"),
             ));
         }
-        let (mut pod, warnings) = parse::pod(body, meant.as_ref(), &self.settings.role)?;
+        let (mut pod, mut warnings) = parse::pod(body, meant.as_ref(), &self.settings.role)?;
         let id = pod.id.clone();
         if is_new && self.pod(id.as_str()).is_ok() {
             return Err(Answer::refuse(
@@ -119,6 +119,7 @@ impl Core {
             location: is_new.then(|| format!("/v2/pods{id}")),
             ..begun.answer(if is_new { 201 } else { 200 })
         };
+        warnings.extend(self.warnings_about([&id].into_iter()));
         Ok(answer.warning(&warnings))
     }
 

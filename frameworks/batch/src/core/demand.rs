@@ -1,0 +1,289 @@
+//! Idle jobs as demand for the master: one entry for each line of identical jobs, in queue order.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_framework_sdk::Offer;
+use allotment_framework_sdk::demand::{
+    AgentGroup, PRIORITY_INTERACTIVE, RunTime, Shape, TaskPolicy, Waiting,
+};
+use allotment_framework_sdk::plan::WaitReason;
+use allotment_types::{Role, Timestamp};
+
+use super::Core;
+use super::accounts::Rank;
+use super::idle::Place;
+use super::job::{JobKey, Size, State};
+
+/// The most lines of a role that are stated, and so considered for backfill.
+const LINES_MAX: usize = 64;
+/// The most consecutive jobs of one line that room is reserved for.
+const AHEAD_MAX: usize = 64;
+/// Requirements can depend on the time, so they are evaluated again after this long.
+const ELIGIBLE_FOR: Duration = Duration::from_secs(60);
+
+/// The first job of a line.
+pub(super) type Head = (Rank, Place, Size);
+
+/// The agents that meet the requirements of each autocluster.
+#[derive(Debug, Default)]
+pub(super) struct Eligibility {
+    agents: BTreeMap<u32, Arc<Vec<AgentGroup>>>,
+    until: Timestamp,
+}
+
+impl Core {
+    /// The lines that the queue's own limits let start, by role and in order.
+    pub(super) fn heads_by_role(&self) -> BTreeMap<Role, Vec<Head>> {
+        let mut heads: BTreeMap<Role, Vec<Head>> = BTreeMap::new();
+        for (size, place) in self.idle.heads() {
+            if let Some(rank) = self.turn(self.now, size) {
+                heads
+                    .entry(self.role_of(size))
+                    .or_default()
+                    .push((rank, place, size));
+            }
+        }
+        heads.values_mut().for_each(|heads| heads.sort_unstable());
+        heads
+    }
+
+    /// The entries for the lines of one role.
+    pub(super) fn entries(&mut self, heads: &[Head]) -> Vec<(Size, Waiting)> {
+        // Lines that cannot start must not take the turn of others.
+        let (mut live, mut stuck) = (Vec::new(), Vec::new());
+        for head in heads {
+            if live.len() == LINES_MAX {
+                break;
+            }
+            if !self.is_stuck(head.2) {
+                live.push(*head)
+            } else if stuck.len() < LINES_MAX / 2 {
+                stuck.push(*head)
+            }
+        }
+        let ahead = self.turns(&live).into_iter().chain(std::iter::repeat(0));
+        live.into_iter()
+            .chain(stuck)
+            .zip(ahead)
+            .map(|((_, (.., first), size), ahead)| {
+                let nodes = if size.nodes > 0 {
+                    self.node_sizes(first)
+                } else {
+                    vec![(size, 1)]
+                };
+                let tasks = nodes
+                    .into_iter()
+                    .map(|(size, copies)| self.shape(size, copies))
+                    .collect();
+                let mut entry = Waiting::new(self.demand_key(size), tasks, self.idle.count(size));
+                let rooms = [
+                    self.limits
+                        .room(&self.autoclusters.shares(size.autocluster)),
+                    self.autoclusters
+                        .accounts
+                        .room(size.account, size.all_cpus_milli()),
+                    // The next parallel job of the line may have other nodes.
+                    (size.nodes > 0).then_some(1),
+                ];
+                entry.startable = rooms
+                    .into_iter()
+                    .flatten()
+                    .min()
+                    .and_then(|room| u32::try_from(room).ok());
+                entry.ahead = u32::try_from(ahead).ok();
+                entry.run_time = run_time(size);
+                entry.spread = size.nodes > 0;
+                (size, entry)
+            })
+            .collect()
+    }
+
+    /// How many jobs of each line come before the next line.
+    fn turns(&self, heads: &[Head]) -> Vec<usize> {
+        let mut planned: BTreeMap<u32, u64> = BTreeMap::new();
+        let turn = |(at, (_, _, size)): (usize, &Head)| {
+            let later = || heads[at + 1..].iter();
+            let own = later()
+                .find(|(.., other)| other.account == size.account)
+                .map(|(_, place, _)| *place);
+            let mut n = self.idle.before(*size, own).take(AHEAD_MAX).count();
+            let cpus = planned.entry(size.account).or_default();
+            if let Some((rank, ..)) = later().find(|(.., other)| other.account != size.account) {
+                let lead = self
+                    .autoclusters
+                    .accounts
+                    .lead(size.account, *rank, self.now)
+                    .max(1);
+                n = n.min(jobs_in(lead.saturating_sub(*cpus), *size));
+            }
+            *cpus += n as u64 * size.all_cpus_milli();
+            n
+        };
+        heads.iter().enumerate().map(turn).collect()
+    }
+
+    fn is_stuck(&self, size: Size) -> bool {
+        let mut stuck = self.plan.reasons.iter().filter(|reason| {
+            ["occupied", "too-large", "no-agent", "exceeds-quota"].contains(&reason.kind.as_str())
+        });
+        stuck.any(|reason| self.asking.stated.get(&reason.key) == Some(&size))
+    }
+
+    fn shape(&mut self, size: Size, copies: u32) -> Shape {
+        if self.eligibility.until <= self.now {
+            self.eligibility = Eligibility {
+                agents: BTreeMap::new(),
+                until: self.now + ELIGIBLE_FOR,
+            };
+        }
+        if size.autocluster != 0 && !self.eligibility.agents.contains_key(&size.autocluster) {
+            let matching = self.plan.agents.values().filter(|agent| {
+                self.look(self.now, agent)
+                    .meets(&self.autoclusters, size.autocluster)
+            });
+            let agents = AgentGroup::only(matching.map(|agent| agent.agent.clone()));
+            self.eligibility.agents.insert(size.autocluster, agents);
+        }
+        let mut shape = Shape::new(self.autoclusters.resources(size));
+        shape.any_ports = u32::try_from(size.ports).unwrap_or(u32::MAX);
+        shape.copies = copies;
+        shape.eligible = self.eligibility.agents.get(&size.autocluster).cloned();
+        shape
+    }
+
+    /// Names a line for the master and for operators: its account, and a hash of what it asks.
+    fn demand_key(&self, size: Size) -> String {
+        let Size {
+            cpus_milli,
+            memory_mib,
+            disk_mib,
+            runtime_secs,
+            ports,
+            gpus,
+            nodes,
+            account,
+            autocluster,
+            revocable,
+        } = size;
+        let fields = [
+            cpus_milli,
+            memory_mib,
+            disk_mib,
+            runtime_secs,
+            ports,
+            gpus,
+            nodes,
+            account.into(),
+            autocluster.into(),
+            revocable.into(),
+        ];
+        let hash = fields.into_iter().fold(0, |hash, field| {
+            allotment_types::Random::new(hash ^ field).next_u64()
+        });
+        format!(
+            "{:.64}#{:012x}",
+            self.autoclusters.accounts.name(account),
+            hash >> 16
+        )
+    }
+
+    /// The policy of a job's task, or of one of its nodes.
+    pub(super) fn task_policy(&self, size: Size, priority: i32, node: u32) -> TaskPolicy {
+        let most = PRIORITY_INTERACTIVE - 2;
+        let priority = if self
+            .autoclusters
+            .accounts
+            .name(size.account)
+            .starts_with("nice-user.")
+        {
+            -PRIORITY_INTERACTIVE
+        } else if size.cpus_milli == 0 {
+            PRIORITY_INTERACTIVE
+        } else {
+            // Preempting one node loses the work of all.
+            priority.clamp(-most, most) + i32::from(size.nodes > 1)
+        };
+        TaskPolicy {
+            priority,
+            run_time: run_time(size),
+            demand: (node == 0).then(|| self.demand_key(size)),
+            budget: None,
+        }
+    }
+
+    /// Whether such jobs may use an offer, by its role and its earmark.
+    pub(super) fn may_use(&self, size: Size, offer: &Offer) -> bool {
+        self.plan
+            .earmark(&offer.id)
+            .is_none_or(|key| self.asking.stated.get(key) == Some(&size))
+            && self.role_of(size) == offer.role
+    }
+
+    /// Why the master cannot start an idle job.
+    pub fn wait_reason(&self, key: JobKey) -> Option<WaitReason> {
+        let job = self.jobs.get(&key).filter(|job| job.state == State::Idle)?;
+        let mut reason = self.plan.reason(&self.demand_key(job.size))?.clone();
+        let (.., first) = self.idle.before(job.size, None).next()?;
+        if first != key && ["reserved", "preempting"].contains(&reason.kind.as_str()) {
+            reason.cause = format!("job {first} comes first, and {}", reason.cause);
+            reason.advice = "wait for its turn".to_owned();
+        }
+        Some(reason)
+    }
+
+    /// How many idle jobs of its role go before an idle job, at the accounts' present usage.
+    pub fn ahead_of(&self, key: JobKey) -> Option<usize> {
+        let job = self.jobs.get(&key).filter(|job| job.state == State::Idle)?;
+        let place = (
+            std::cmp::Reverse(job.priority),
+            self.clusters.get(&key.cluster)?.submitted,
+            key,
+        );
+        let mut heads = self
+            .heads_by_role()
+            .remove(&self.role_of(job.size))
+            .unwrap_or_default();
+        heads.retain(|(.., size)| *size != job.size && !self.is_stuck(*size));
+        let in_line = self.idle.before(job.size, Some(place)).count();
+        let is_reserved = self
+            .wait_reason(key)
+            .is_some_and(|reason| reason.kind == "reserved");
+        let Some(rank) = self
+            .turn(self.now, job.size)
+            .filter(|_| !is_reserved || in_line > 0)
+        else {
+            return Some(in_line);
+        };
+        let mut leads: BTreeMap<u32, u64> = BTreeMap::new();
+        let others = heads.into_iter().map(|(_, _, size)| {
+            if size.account == job.size.account {
+                return self.idle.before(size, Some(place)).count();
+            }
+            let lead = leads.entry(size.account).or_insert_with(|| {
+                self.autoclusters
+                    .accounts
+                    .lead(size.account, rank, self.now)
+            });
+            let n = jobs_in(*lead, size).min(self.idle.count(size));
+            *lead = lead.saturating_sub(n as u64 * size.all_cpus_milli());
+            n
+        });
+        Some(in_line + others.sum::<usize>())
+    }
+}
+
+/// How many such jobs start before these thousandths of a core are used up.
+fn jobs_in(cpus_milli: u64, size: Size) -> usize {
+    usize::try_from(cpus_milli.div_ceil(size.all_cpus_milli().max(1))).unwrap_or(usize::MAX)
+}
+
+/// A job without cores runs a DAG and waits for other jobs, so no job may wait for it.
+fn run_time(size: Size) -> RunTime {
+    match (size.cpus_milli, size.runtime_secs) {
+        (0, _) => RunTime::Unlimited,
+        (_, 0) => RunTime::Finite,
+        (_, secs) => RunTime::AtMost(Duration::from_secs(secs)),
+    }
+}
