@@ -19,6 +19,8 @@ mod actors;
 mod checks;
 mod clock;
 mod cluster_setup;
+#[cfg(test)]
+mod contention;
 mod experiments;
 mod faults;
 mod module;

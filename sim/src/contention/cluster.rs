@@ -1,0 +1,267 @@
+//! One master, its agents, and a record of every task that is kept independently of both.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use allotment_allocator::Drf;
+use allotment_framework_sdk::session;
+use allotment_master::core::{ConnId, Core, CoreConfig, Effect, Input, Reply, Request, RequestId};
+use allotment_proto::allot::master_message::Message;
+use allotment_proto::mesos;
+use allotment_types::{Fixed, Name, TaskId, Timestamp};
+use fastrand::Rng;
+
+use super::frameworks::Frameworks;
+use crate::actors::agent::Act;
+use crate::actors::agent_model::{Machine, lifetime};
+use crate::actors::agent_setup::machine_resources;
+use crate::queue::Queue;
+
+/// Agents' connections are numbered from here; those of frameworks from 0.
+const FIRST_AGENT: usize = 100;
+
+enum Packet {
+    Up(Box<Input>),
+    Down(Box<Effect>),
+    Wake,
+}
+
+/// One task. Times are in seconds.
+#[derive(Debug, Clone)]
+pub(super) struct Run {
+    pub(super) name: String,
+    pub(super) role: String,
+    pub(super) agent: usize,
+    pub(super) cpus: u64,
+    pub(super) start: f64,
+    /// When it ends by itself; infinite for a service.
+    pub(super) due: f64,
+    pub(super) end: Option<f64>,
+    pub(super) preempted_at: Option<f64>,
+}
+
+pub(super) struct Cluster {
+    queue: Queue<Packet>,
+    rng: Rng,
+    /// The last arrival on each connection and direction, which keeps messages in order.
+    arrivals: BTreeMap<(u64, bool), Timestamp>,
+    master: Core,
+    pub(super) agents: Vec<Machine>,
+    pub(super) frameworks: Frameworks,
+    pub(super) runs: BTreeMap<TaskId, Run>,
+}
+
+impl Cluster {
+    /// Agents `m0`, `m1`, … with these numbers of cores.
+    pub(super) fn new(seed: u64, cores: &[u64]) -> Self {
+        let defaults = allotment_master::Config::default();
+        let config = CoreConfig {
+            info: mesos::MasterInfo {
+                id: "m".to_owned(),
+                ..Default::default()
+            },
+            heartbeat_interval: defaults.heartbeat_interval,
+            agent_ping_interval: defaults.agent_ping_interval,
+            agent_ping_misses: defaults.agent_ping_misses,
+            agent_timeout: defaults.agent_timeout,
+            offer_timeout: defaults.offer_timeout,
+            allocation_coalesce: defaults.allocation_coalesce,
+            allocation_interval: defaults.allocation_interval,
+            preempt_after: None,
+        };
+        let mut cluster = Self {
+            queue: Queue::default(),
+            rng: Rng::with_seed(seed),
+            arrivals: BTreeMap::new(),
+            master: Core::new(
+                config,
+                Timestamp::ZERO,
+                Default::default(),
+                Box::new(Drf::default()),
+            ),
+            agents: Vec::new(),
+            frameworks: Frameworks::new(seed),
+            runs: BTreeMap::new(),
+        };
+        cores.iter().for_each(|cores| cluster.add_agent(*cores));
+        cluster.pass(1.0);
+        cluster
+    }
+
+    pub(super) fn add_agent(&mut self, cores: u64) {
+        let total = machine_resources(cores).with_scalar(Name::DISK, Fixed::units(10_000));
+        self.agents.push(Machine::new(
+            format!("m{}", self.agents.len()),
+            total,
+            self.rng.fork(),
+            self.queue.now(),
+        ));
+    }
+
+    pub(super) fn now(&self) -> f64 {
+        self.queue.now().as_secs_f64()
+    }
+
+    pub(super) fn pass(&mut self, seconds: f64) {
+        let end = self.queue.now() + Duration::from_secs_f64(seconds);
+        while self.queue.now() < end {
+            for (conn, input) in std::mem::take(&mut self.frameworks.outbox) {
+                self.send(conn, Packet::Up(Box::new(input)));
+            }
+            let deadlines = self
+                .agents
+                .iter()
+                .map(Machine::next_deadline)
+                .chain([self.master.next_deadline(), self.frameworks.next_deadline()]);
+            let wake = self.queue.at(
+                deadlines
+                    .flatten()
+                    .fold(end, Timestamp::min)
+                    .max(self.queue.now()),
+                Packet::Wake,
+            );
+            let packet = self.queue.pop_until(end).unwrap();
+            self.queue.cancel(wake);
+            self.frameworks.now = self.queue.now();
+            match packet {
+                Packet::Up(input) => drop(self.step_master(*input)),
+                Packet::Down(effect) => self.deliver(*effect),
+                Packet::Wake => self.tick(),
+            }
+        }
+        self.master.check().unwrap();
+    }
+
+    pub(super) fn ask(&mut self, request: Request) -> Reply {
+        self.step_master(Input::Request {
+            id: RequestId(0),
+            request,
+        })
+        .unwrap()
+    }
+
+    fn tick(&mut self) {
+        let now = self.queue.now();
+        if self.master.next_deadline().is_some_and(|at| at <= now) {
+            self.step_master(Input::Tick);
+            self.master.check_some(&Default::default()).unwrap();
+        }
+        for agent in 0..self.agents.len() {
+            let acts = self.agents[agent].on_tick(now);
+            self.perform(agent, acts);
+        }
+        self.frameworks.tick();
+    }
+
+    fn send(&mut self, conn: ConnId, packet: Packet) {
+        let last = self
+            .arrivals
+            .entry((conn.0, matches!(packet, Packet::Up(_))))
+            .or_default();
+        *last = (*last).max(self.queue.now() + Duration::from_micros(self.rng.u64(100..5000)));
+        self.queue.at(*last, packet);
+    }
+
+    fn step_master(&mut self, input: Input) -> Option<Reply> {
+        let mut answer = None;
+        let is_tick = input == Input::Tick;
+        for effect in self.master.step(self.queue.now(), input).then {
+            if let Effect::ToAgent { message, .. } = &effect
+                && let Some(Message::Kill(kill)) = &message.message
+                && is_tick
+            {
+                let now = self.now();
+                self.runs
+                    .get_mut(&TaskId::try_from(&kill.task_id).unwrap())
+                    .unwrap()
+                    .preempted_at = Some(now);
+            }
+            if let Effect::ToAgent { message, conn } = &effect
+                && let Some(Message::Launch(launch)) = &message.message
+            {
+                launch
+                    .tasks
+                    .iter()
+                    .for_each(|task| self.record(index(*conn) - FIRST_AGENT, task));
+            }
+            match effect {
+                Effect::ToFramework { conn, .. } | Effect::ToAgent { conn, .. } => {
+                    self.send(conn, Packet::Down(Box::new(effect)))
+                }
+                Effect::Reply { reply, .. } => answer = Some(reply.unwrap()),
+                Effect::CloseAgent { reason, .. } | Effect::CloseFramework { reason, .. } => {
+                    panic!("closed: {reason}")
+                }
+                _ => {}
+            }
+        }
+        answer
+    }
+
+    fn record(&mut self, agent: usize, task: &mesos::TaskInfo) {
+        let run = Run {
+            name: task.name.clone(),
+            role: task.resources[0]
+                .allocation_info
+                .as_ref()
+                .unwrap()
+                .role()
+                .to_owned(),
+            agent,
+            cpus: allotment_proto::convert::resources_from_wire(&task.resources)
+                .unwrap()
+                .cpus()
+                .whole(),
+            start: self.now(),
+            due: self.now() + lifetime(task).map_or(f64::INFINITY, |time| time.as_secs_f64()),
+            end: None,
+            preempted_at: None,
+        };
+        self.runs
+            .insert(TaskId::try_from(&task.task_id).unwrap(), run);
+    }
+
+    fn deliver(&mut self, effect: Effect) {
+        match effect {
+            Effect::ToFramework { conn, event } => self.frameworks.step_session(
+                index(conn),
+                session::Input::Received {
+                    connection: 1,
+                    event,
+                },
+            ),
+            Effect::ToAgent { conn, message } => {
+                let agent = index(conn) - FIRST_AGENT;
+                let acts = self.agents[agent].on_message(self.queue.now(), message);
+                self.perform(agent, acts);
+            }
+            other => panic!("{other:?} is no message"),
+        }
+    }
+
+    fn perform(&mut self, agent: usize, acts: Vec<Act>) {
+        let conn = ConnId((FIRST_AGENT + agent) as u64);
+        for act in acts {
+            match act {
+                Act::Connect => {
+                    self.step_master(Input::AgentOpened { conn });
+                    let acts = self.agents[agent].on_connected();
+                    self.perform(agent, acts);
+                }
+                Act::Send(message) => self.send(
+                    conn,
+                    Packet::Up(Box::new(Input::AgentMessage {
+                        conn,
+                        message: *message,
+                    })),
+                ),
+                Act::Ended { key } => self.runs.get_mut(&key.1).unwrap().end = Some(self.now()),
+                _ => {}
+            }
+        }
+    }
+}
+
+fn index(conn: ConnId) -> usize {
+    conn.0.try_into().unwrap()
+}

@@ -1,0 +1,22 @@
+//! Tests of a full cluster: the real master, services, batch and Spark cores behind real SDK
+//! sessions, on virtual time and without faults.
+//!
+//! - `cluster`, `frameworks`: the harness. `users`: what users and operators do.
+//! - `cases`: fixed situations. `mixes`: generated ones, with the bounds as invariants.
+//! - `advice`: following `allot why` makes the task start.
+
+mod advice;
+mod cases;
+mod cluster;
+mod frameworks;
+mod mixes;
+mod users;
+
+/// The seeds of the generated tests; `ALLOT_SHARING_SEEDS=A..B` selects others.
+fn seeds() -> std::ops::Range<u64> {
+    let text = std::env::var("ALLOT_SHARING_SEEDS").unwrap_or_else(|_| "0..12".to_owned());
+    let (first, end) = text
+        .split_once("..")
+        .expect("write ALLOT_SHARING_SEEDS=A..B");
+    first.parse().unwrap()..end.parse().unwrap()
+}

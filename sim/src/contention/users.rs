@@ -1,0 +1,343 @@
+//! What users and operators do to the cluster, and what they observe.
+
+use allotment_batch::core::{self as batch, job::JobKey};
+use allotment_master::core::{Reply, Request};
+use allotment_proto::allot;
+use allotment_services::core as services;
+use allotment_spark::core as spark;
+use fastrand::Rng;
+use serde_json::{Value, json};
+
+use super::cluster::{Cluster, Run};
+
+/// The latency that the bounds allow, in seconds.
+pub(super) const SLACK: f64 = 2.0;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Kind {
+    Job,
+    App,
+    Executors,
+}
+
+/// Identical tasks of any of the frameworks.
+#[derive(Debug, Clone)]
+pub(super) struct Work {
+    pub(super) kind: Kind,
+    /// Begins the names of its tasks, and is the owner of jobs.
+    pub(super) name: String,
+    pub(super) team: Option<&'static str>,
+    pub(super) count: u32,
+    pub(super) cpus: u64,
+    /// Of jobs and executors.
+    pub(super) seconds: u64,
+    pub(super) is_declared: bool,
+    /// Of jobs and apps: an agent that it must not use.
+    pub(super) avoids: Option<usize>,
+    /// Of parallel jobs.
+    pub(super) nodes: u32,
+    /// Further fields of an app.
+    pub(super) fields: Value,
+}
+
+impl Kind {
+    pub(super) fn of(self, name: &str, count: u32, cpus: u64) -> Work {
+        Work {
+            kind: self,
+            name: name.to_owned(),
+            team: None,
+            count,
+            cpus,
+            seconds: 3600,
+            is_declared: false,
+            avoids: None,
+            nodes: 0,
+            fields: json!({}),
+        }
+    }
+}
+
+impl Work {
+    pub(super) fn team(self, team: &'static str) -> Self {
+        Self {
+            team: Some(team),
+            ..self
+        }
+    }
+
+    pub(super) fn lasting(self, seconds: u64, is_declared: bool) -> Self {
+        Self {
+            seconds,
+            is_declared,
+            ..self
+        }
+    }
+
+    pub(super) fn with(self, fields: Value) -> Self {
+        Self { fields, ..self }
+    }
+
+    fn path(&self) -> String {
+        format!("/v2/apps/{}/{}", self.team.unwrap_or("apps"), self.name)
+    }
+}
+
+impl Cluster {
+    /// Returns the first job, if the work is jobs.
+    pub(super) fn submit(&mut self, work: &Work) -> Option<JobKey> {
+        match work.kind {
+            Kind::Job => return Some(self.submit_jobs(work)),
+            Kind::App => drop(self.put_app(work, "")),
+            Kind::Executors => (0..work.count).for_each(|n| {
+                self.create_pod(work, "executor", n);
+                self.pass(0.004);
+            }),
+        }
+        None
+    }
+
+    fn submit_jobs(&mut self, work: &Work) -> JobKey {
+        let mut request = crate::actors::batch::submission(
+            work.count,
+            std::time::Duration::from_secs(work.seconds),
+            work.cpus * 1000,
+            false,
+        );
+        let cluster = &mut request.clusters[0];
+        (cluster.owner, cluster.batch_name) = (work.name.clone(), work.name.clone());
+        let job = &mut cluster.template;
+        job.log = None;
+        job.accounting_group = work.team.map(|team| format!("{team}.{}", work.name));
+        job.runtime_seconds = work.is_declared.then_some(work.seconds);
+        job.requirements = work.avoids.map(|agent| format!("Machine != \"m{agent}\""));
+        if work.nodes > 0 {
+            let nodes = &mut job.parallel.get_or_insert_default().nodes;
+            nodes.push(Default::default());
+            nodes[0].count = work.nodes;
+        }
+        JobKey {
+            cluster: self
+                .frameworks
+                .step_batch(batch::Input::Submit { ticket: 0, request })
+                .unwrap(),
+            proc: 0,
+        }
+    }
+
+    /// Queues jobs of 15 to 45 s with these widths.
+    pub(super) fn queue_jobs(&mut self, rng: &mut Rng, like: &Work, widths: &[u64]) {
+        for _ in 0..like.count {
+            self.submit(&Work {
+                count: 1,
+                cpus: *rng.choice(widths).unwrap(),
+                seconds: rng.u64(15..=45),
+                ..like.clone()
+            });
+        }
+    }
+
+    pub(super) fn put_app(&mut self, work: &Work, query: &str) -> Value {
+        let mut app = json!({ "cmd": "sleep infinity", "cpus": work.cpus, "mem": 64, "instances": work.count });
+        if let Some(team) = work.team {
+            app["role"] = json!(team);
+        }
+        if let Some(agent) = work.avoids {
+            app["constraints"] = json!([["hostname", "UNLIKE", format!("m{agent}")]]);
+        }
+        app.as_object_mut()
+            .unwrap()
+            .extend(work.fields.as_object().unwrap().clone());
+        self.rest("PUT", &work.path(), query, &app.to_string())
+    }
+
+    pub(super) fn restart_app(&mut self, work: &Work) {
+        self.rest("POST", &format!("{}/restart", work.path()), "", "");
+    }
+
+    fn rest(&mut self, method: &str, path: &str, query: &str, body: &str) -> Value {
+        let request = services::request::read(method, path, query, body.as_bytes()).unwrap();
+        self.frameworks
+            .step_services(services::Input::Request { id: 0, request })
+    }
+
+    /// Creates a pod, and watches its application as a live driver does.
+    pub(super) fn create_pod(&mut self, work: &Work, kind: &str, n: u32) {
+        let pod = json!({
+            "metadata": { "name": format!("{}-{kind}-{n}", work.name), "labels": { "spark-app-selector": work.name, "spark-role": kind } },
+            "spec": { "containers": [{ "command": ["sleep", work.seconds.to_string()], "resources": { "requests": { "cpu": work.cpus.to_string(), "memory": "512Mi" } } }] },
+        });
+        let path = format!("/api/v1/namespaces/{}/pods", work.team.unwrap_or("default"));
+        for (method, watch) in [("POST", "false"), ("GET", "true")] {
+            let query = [
+                (
+                    "labelSelector".to_owned(),
+                    format!("spark-app-selector={}", work.name),
+                ),
+                ("watch".to_owned(), watch.to_owned()),
+            ];
+            let (scope, action) = spark::request::read(
+                (method, &path),
+                &query.into(),
+                pod.to_string().as_bytes(),
+                &"spark".parse().unwrap(),
+            )
+            .unwrap();
+            self.frameworks.step_spark(spark::Input::Request(
+                0,
+                spark::Request::Spark(scope, action),
+            ));
+        }
+    }
+
+    /// What the work's framework answers to `allot why`.
+    pub(super) fn why(&mut self, work: &Work, job: Option<JobKey>) -> String {
+        match work.kind {
+            Kind::Job => self
+                .frameworks
+                .batch
+                .wait_reason(job.unwrap())
+                .map(|reason| format!("{}; {}", reason.cause, reason.advice))
+                .unwrap_or_default(),
+            Kind::Executors => self.frameworks.step_spark(spark::Input::Request(
+                0,
+                spark::Request::Show(work.name.clone()),
+            ))["lines"]
+                .to_string(),
+            Kind::App => {
+                let rooms =
+                    self.agents
+                        .iter()
+                        .enumerate()
+                        .map(|(at, agent)| services::why::AgentRoom {
+                            id: agent.id().unwrap().to_string(),
+                            hostname: format!("m{at}"),
+                            active: true,
+                            place: services::constraint::Place::new(&format!("m{at}"), &[]),
+                            total: agent.total().clone(),
+                            free: agent.total().clone().with_scalar(
+                                allotment_types::Name::CPUS,
+                                allotment_types::Fixed::units(self.idle_on(at)),
+                            ),
+                        });
+                self.frameworks
+                    .step_services(services::Input::Agents(rooms.collect()));
+                self.rest("GET", &format!("{}/why", work.path()), "", "")["lines"].to_string()
+            }
+        }
+    }
+
+    /// Runs an `allot role` command; the master must accept it.
+    pub(super) fn operate(&mut self, command: &str) {
+        let words: Vec<&str> = command.split(' ').collect();
+        let flag = |name| {
+            words
+                .windows(2)
+                .find(|pair| pair[0] == name)
+                .map(|pair| pair[1])
+        };
+        let amounts = |name| {
+            let pairs = flag(name)
+                .into_iter()
+                .flat_map(|text| text.split(','))
+                .map(|pair| pair.split_once('=').unwrap());
+            pairs
+                .map(|(name, value)| allot::ScalarView {
+                    name: name.to_owned(),
+                    value: value.parse().unwrap(),
+                    lot: None,
+                })
+                .collect()
+        };
+        self.ask(match words[..] {
+            ["weight", role, weight] => Request::SetWeight(allot::SetWeightRequest {
+                role: role.to_owned(),
+                weight: weight.parse().unwrap(),
+            }),
+            ["quota", "set", role, ..] => Request::SetQuota(allot::SetQuotaRequest {
+                role: role.to_owned(),
+                guarantees: amounts("--guarantee"),
+                limits: amounts("--limit"),
+                force: None,
+            }),
+            ["preemption", "on", ..] => Request::SetPreemption(allot::SetPreemptionRequest {
+                after_seconds: flag("--after").unwrap_or("30").parse().ok(),
+            }),
+            _ => panic!("unknown command {command}"),
+        });
+        self.pass(0.05);
+    }
+
+    pub(super) fn demand(&mut self) -> Vec<allot::WaitingView> {
+        let Reply::Demand(view) = self.ask(Request::GetDemand) else {
+            panic!("no demand")
+        };
+        view.waiting
+    }
+
+    pub(super) fn is_reserved(&mut self, agent: usize) -> bool {
+        let reply = self.ask(Request::Why(allot::WhyRequest {
+            subject: format!("m{agent}"),
+            kind: None,
+        }));
+        format!("{reply:?}").contains("is reserved for")
+    }
+
+    pub(super) fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Run> {
+        self.runs
+            .values()
+            .filter(move |run| run.name.starts_with(name))
+    }
+
+    pub(super) fn live(&self) -> impl Iterator<Item = &Run> {
+        self.runs.values().filter(|run| run.end.is_none())
+    }
+
+    pub(super) fn victims(&self) -> Vec<&Run> {
+        self.runs
+            .values()
+            .filter(|run| run.preempted_at.is_some())
+            .collect()
+    }
+
+    /// The cores of the running tasks in roles that begin with this text.
+    pub(super) fn cores_of(&self, role: &str) -> u64 {
+        self.live()
+            .filter(|run| run.role.starts_with(role))
+            .map(|run| run.cpus)
+            .sum()
+    }
+
+    pub(super) fn idle_on(&self, agent: usize) -> u64 {
+        self.agents[agent].total().cpus().whole()
+            - self
+                .live()
+                .filter(|run| run.agent == agent)
+                .map(|run| run.cpus)
+                .sum::<u64>()
+    }
+
+    /// Whether `count` tasks of this name have started within so many seconds.
+    pub(super) fn starts_within(&mut self, name: &str, count: usize, seconds: f64) -> bool {
+        let end = self.now() + seconds;
+        while self.named(name).count() < count && self.now() + 0.25 <= end {
+            self.pass(0.25);
+        }
+        self.named(name).count() >= count
+    }
+
+    #[track_caller]
+    pub(super) fn expect_start(&mut self, name: &str, count: usize, seconds: f64) {
+        let has_started = self.starts_within(name, count, seconds);
+        let demand: Vec<_> = self
+            .demand()
+            .into_iter()
+            .filter(|entry| entry.key.contains(name) || entry.state() == "reserved")
+            .collect();
+        assert!(
+            has_started,
+            "{count} of {name} did not start within {seconds} s, at {}: {demand:?}\n{:?}",
+            self.now(),
+            self.live().collect::<Vec<_>>()
+        );
+    }
+}
