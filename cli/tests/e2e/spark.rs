@@ -200,7 +200,7 @@ fn a_quota_holds_is_explained_and_outlives_the_framework_and_the_master() {
     let before = running(&cluster, 2);
     let why = cluster.allot(&["why", "spark/app"]).ok();
     assert!(
-        why.contains("role eng is limited to cpus 2 and uses 2"),
+        why.contains("role eng is limited to cpus 2 by its quota"),
         "{why}"
     );
 

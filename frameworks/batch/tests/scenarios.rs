@@ -35,7 +35,9 @@ fn one_offer_is_filled_with_many_jobs_and_the_queue_asks_only_while_something_wa
     )]));
     let calls = queue.calls();
     assert!(matches!(&calls[0], Call::Accept { tasks, .. } if tasks.len() == 1));
-    assert_eq!(calls[1..], [Call::Suppress]);
+    assert!(
+        matches!(&calls[1..], [Call::Pending { tasks: Some(waiting), .. }, Call::Suppress] if waiting.is_empty())
+    );
 }
 
 #[test]
@@ -96,17 +98,14 @@ fn the_master_hears_which_jobs_wait_and_only_what_is_new() {
         [[(big.clone(), 3)]],
         "the small one started"
     );
-    // Of very many it does not matter how many they are.
+
     queue.submit(spec(), 100);
-    assert_eq!(
-        said(&mut queue),
-        [[(big.clone(), 3), (small.clone(), 1000)]]
-    );
+    assert_eq!(said(&mut queue), [[(big.clone(), 3), (small.clone(), 100)]]);
     queue.step(offers(2));
-    assert_eq!(said(&mut queue).len(), 0);
+    assert_eq!(said(&mut queue), [[(big.clone(), 3), (small.clone(), 96)]]);
     queue.step(Input::Disconnected);
     queue.step(Input::Subscribed(framework()));
-    assert_eq!(said(&mut queue), [[(big, 3), (small, 1000)]]);
+    assert_eq!(said(&mut queue), [[(big, 3), (small, 96)]]);
 }
 
 #[test]

@@ -32,10 +32,10 @@ fn all_nodes_start_together_when_there_is_room_for_all() {
     );
     pool.run("condor_rm 1 && condor_submit workers=3 job.sub")
         .ok();
-    pool.until(
-        "condor_q -analyze 3",
-        "held until all nodes of parallel job 3.0 fit",
-    );
+    // A later job must not take the free cores.
+    pool.run("condor_submit wait.sub").ok();
+    pool.until("condor_q -analyze 3", "room is reserved for it");
+    pool.until("condor_q -af JobStatus", "2\n1\n1\n");
     assert_ne!(pool.run("ls up.*").code, 0);
     pool.run("touch go; condor_wait log 3").ok();
     let said = pool.run("cut -d' ' -f1-5 out.*; tr -cd , < out.3").ok();

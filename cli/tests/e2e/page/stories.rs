@@ -150,10 +150,10 @@ fn an_operator_sees_why_things_wait_and_tries_a_quota_before_he_sets_it() {
     user.takes_a_picture("cluster", "light");
 
     user.chooses("What if")
-        .fills("limit of *", "four")
+        .fills("limit of batch", "four")
         .chooses("Replay")
         .sees("is no quota");
-    user.fills("limit of *", "cpus=4")
+    user.fills("limit of batch", "cpus=4")
         .chooses("Replay")
         .sees("Share of role research");
     user.until("new Set([...document.querySelector('.chart').querySelectorAll('path')].map((p) => p.getAttribute('d'))).size === 2");
@@ -165,7 +165,7 @@ fn an_operator_sees_why_things_wait_and_tries_a_quota_before_he_sets_it() {
             .contains("cpus")
     );
     user.chooses("Sharing")
-        .sees("fair 50 %")
+        .sees("fair 33")
         .turns_to_a_phone()
         .chooses("research");
     user.fills("limit", "cpus=3")

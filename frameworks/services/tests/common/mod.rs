@@ -165,7 +165,9 @@ impl World {
             match effect {
                 Effect::Call(call) => self.on_call(call),
                 Effect::CallWith(call, extras) => {
-                    self.extras = extras;
+                    if !matches!(call, Call::Pending { .. }) {
+                        self.extras = extras;
+                    }
                     self.on_call(call);
                 }
                 Effect::Answer { answer, .. } => {

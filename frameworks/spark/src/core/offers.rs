@@ -53,6 +53,8 @@ impl Core {
         }
         let mut room = offer.resources.flattened();
         let mut len = 0;
+        // An ordinary offer can predate the statement. The master spreads the remaining pods.
+        let takes_one = self.plan.agents.len() > 1 && self.plan.earmark(&offer.id).is_none();
         while len < ACCEPT_LEN_MAX
             && let Some(key) = self.next_for(offer, &room, earmarked)
             && let Some(task) = self.launch(&key, offer, &room)
@@ -60,6 +62,9 @@ impl Core {
             room.subtract(&task.resources);
             len += task.env.values().map(String::len).sum::<usize>() + super::launch::SCRIPT.len();
             tasks.push(task);
+            if takes_one {
+                break;
+            }
         }
         tasks
     }
