@@ -88,7 +88,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         .take(NARROW_JOBS)
         .map(|secs| sleeper.job(NARROW.name, NARROW.cores, secs, secs + 1))
         .collect();
-    cluster.submit(&format!("accounting_group_user = alice\n{jobs}"))?;
+    cluster.submit(&format!("accounting_group_user = user1\n{jobs}"))?;
     let origin = Arrival::when_full(&sleeper)?.at;
     std::thread::sleep(HOLD);
     let mut rows = wide_job(&cluster, &sleeper)?;
@@ -114,7 +114,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
 fn wide_job(cluster: &Local, sleeper: &Sleeper) -> anyhow::Result<Vec<Number>> {
     let arrival = Arrival::when_full(sleeper)?;
     let job = sleeper.job(JOB.name, JOB.cores, LONG_SLEEP_SECS, LONG_SLEEP_SECS + 1);
-    cluster.submit(&format!("accounting_group_user = bob\n{job}"))?;
+    cluster.submit(&format!("accounting_group_user = user2\n{job}"))?;
     let rows = arrival.waits(sleeper, JOB, 1)?;
     // It was the second submission to a new queue.
     cluster.run(&["job", "rm", "2"])?;
