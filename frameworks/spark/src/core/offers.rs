@@ -12,6 +12,9 @@ use super::pod::{Pod, Run, Shape, State};
 const REFUSE_FOR: Duration = Duration::from_secs(2);
 /// How long before an agent's planned absence executors leave it: time to be asked, and their grace.
 const LEAVE_AHEAD: Duration = Duration::from_secs(180);
+/// How long a new executor avoids ordinary offers beside its siblings. Such an offer can arrive
+/// before the earmarked one that spreads it.
+const SPREAD_WAIT: Duration = Duration::from_millis(100);
 const ASK_AGAIN: Duration = Duration::from_secs(30);
 /// Of environments in one call: well below the largest message. The rest is offered again.
 const ACCEPT_LEN_MAX: usize = 4 * 1024 * 1024;
@@ -32,16 +35,22 @@ impl Core {
         for offer in offers {
             let tasks = self.fill(&offer, &earmarked);
             let is_useless = tasks.is_empty() && earmarked.is_empty();
+            let refuse_for = if !is_useless {
+                Duration::ZERO
+            } else if self
+                .next_for(&offer, &offer.resources.flattened(), &earmarked)
+                .is_some_and(|key| self.awaits_earmark(&key, &offer))
+            {
+                SPREAD_WAIT
+            } else {
+                REFUSE_FOR
+            };
             self.asking.filtered |= is_useless;
             self.call(Call::Accept {
                 agent: offer.agent,
                 offers: vec![offer.id],
                 tasks,
-                refuse_for: Some(if is_useless {
-                    REFUSE_FOR
-                } else {
-                    Duration::ZERO
-                }),
+                refuse_for: Some(refuse_for),
             });
         }
     }
@@ -53,20 +62,36 @@ impl Core {
         }
         let mut room = offer.resources.flattened();
         let mut len = 0;
-        // An ordinary offer can predate the statement. The master spreads the remaining pods.
-        let takes_one = self.plan.agents.len() > 1 && self.plan.earmark(&offer.id).is_none();
+
         while len < ACCEPT_LEN_MAX
             && let Some(key) = self.next_for(offer, &room, earmarked)
+            && !self.awaits_earmark(&key, offer)
             && let Some(task) = self.launch(&key, offer, &room)
         {
             room.subtract(&task.resources);
             len += task.env.values().map(String::len).sum::<usize>() + super::launch::SCRIPT.len();
             tasks.push(task);
-            if takes_one {
-                break;
-            }
         }
         tasks
+    }
+
+    fn awaits_earmark(&self, key: &str, offer: &Offer) -> bool {
+        let is_there =
+            |pod: &Pod| !pod.is_driver && pod.run().is_some_and(|run| run.agent == offer.agent);
+        self.plan.agents.len() > 1
+            && self.plan.earmark(&offer.id).is_none()
+            && self
+                .pods
+                .get(key)
+                .filter(|pod| self.now < pod.created + SPREAD_WAIT)
+                .and_then(|pod| self.apps.get(&pod.app))
+                .is_some_and(|app| {
+                    app.live
+                        .pods
+                        .iter()
+                        .filter_map(|key| self.pods.get(key))
+                        .any(is_there)
+                })
     }
 
     /// The oldest pod that fits, of the first application in line that has one.
