@@ -6,14 +6,14 @@ fn at(seconds: u64) -> Timestamp {
     Timestamp::from_secs(seconds)
 }
 
-fn alice() -> UsageAccount {
-    UsageAccount::new("eng", "alice", "batch")
+fn user1() -> UsageAccount {
+    UsageAccount::new("eng", "user1", "batch")
 }
 
 fn opened(seconds: u64, origin: Origin) -> (Meter, Outbox) {
     let resources = "cpus:2;mem:100;gpus:1".parse().unwrap();
     (
-        Meter::new(at(seconds), alice(), &resources, origin),
+        Meter::new(at(seconds), user1(), &resources, origin),
         Outbox::new(7),
     )
 }
@@ -100,9 +100,9 @@ fn clock_steps_charge_ten_minutes_at_most_and_unmeasured_use_stays_unknown() {
 #[test]
 fn a_report_is_resent_unchanged_until_it_is_recorded() {
     let mut outbox = Outbox::new(7);
-    outbox.count_task(at(0), alice());
+    outbox.count_task(at(0), user1());
     let first = outbox.due(at(0)).unwrap();
-    outbox.count_task(at(1), alice());
+    outbox.count_task(at(1), user1());
     assert_eq!(outbox.due(at(5)), None);
     assert_eq!(
         outbox.due(at(10)),
@@ -114,7 +114,7 @@ fn a_report_is_resent_unchanged_until_it_is_recorded() {
     outbox.on_recorded(1);
     assert_eq!(outbox.due(at(20)).unwrap().sequence, 2);
     outbox.on_recorded(1);
-    outbox.count_task(at(21), alice());
+    outbox.count_task(at(21), user1());
     let last: Vec<_> = outbox
         .drain(at(22))
         .iter()
@@ -128,7 +128,7 @@ fn the_backlog_is_bounded() {
     let mut outbox = Outbox::new(7);
     assert_eq!(outbox.due(at(0)), None);
     for hour in 0..20_000 {
-        outbox.count_task(at(hour * 3600), alice());
+        outbox.count_task(at(hour * 3600), user1());
     }
     let n_lines: usize = outbox
         .drain(at(0))
@@ -157,7 +157,7 @@ fn the_user_is_the_label_then_a_personal_principal_then_the_unix_user() {
     let labels = mesos::Labels {
         labels: vec![mesos::Label {
             key: OWNER_LABEL.to_owned(),
-            value: Some("alice".to_owned()),
+            value: Some("user1".to_owned()),
         }],
     };
     let command = mesos::CommandInfo {
@@ -165,8 +165,8 @@ fn the_user_is_the_label_then_a_personal_principal_then_the_unix_user() {
         ..Default::default()
     };
     for (labels, principal, command, user) in [
-        (Some(&labels), "bob", Some(&command), "alice"),
-        (None, "bob", Some(&command), "bob"),
+        (Some(&labels), "user2", Some(&command), "user1"),
+        (None, "user2", Some(&command), "user2"),
         (None, "batch", Some(&command), "www"),
         (None, "batch", None, "root"),
     ] {
