@@ -187,6 +187,19 @@ impl Core {
             .enumerate()
             .filter(|(_, hold)| matches!(hold.stage, Stage::Ready | Stage::Backfill))
         {
+            let is_silent = self
+                .frameworks
+                .get(&hold.entry.framework)
+                .is_some_and(|framework| {
+                    hold.claims
+                        .iter()
+                        .any(|claim| framework.silences.withholds(self.out.now, &claim.agent))
+                });
+            if is_silent {
+                // It let an offer expire there. The next plan counts this one as declined.
+                hold.stage = Stage::Offered(Vec::new());
+                continue;
+            }
             let Some(grants) = self.grant(hold) else {
                 self.withhold(hold);
                 obstructed.insert(hold.entry.clone());

@@ -32,6 +32,11 @@ struct Silence {
 }
 
 impl Silences {
+    /// Whether an expired offer still keeps this agent from the framework.
+    pub(in super::super) fn withholds(&self, now: Timestamp, agent: &AgentId) -> bool {
+        self.0.get(agent).is_some_and(|silence| silence.until > now)
+    }
+
     /// An offer that stood for `timeout` was not answered; how long the framework has to wait.
     fn note(&mut self, now: Timestamp, agent: &AgentId, timeout: Duration) -> Duration {
         self.0
