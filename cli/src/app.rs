@@ -45,115 +45,140 @@ pub(crate) struct Args {
 /// How a change is made.
 #[derive(Debug, Clone, Copy, clap::Args)]
 struct Change {
-    /// Replace deployments that are changing the app already
+    /// Override a deployment that is already changing the app
     #[arg(long)]
     force: bool,
-    /// Return only when every instance runs as it should
+    /// Wait until the deployment is complete
     #[arg(long)]
     wait: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Add an app, a pod or a group from Marathon JSON (an array of apps adds or changes all)
+    /// Create an app, pod or group from Marathon JSON; an array creates or updates each app in it
+    ///
+    /// Example: `allot app add web.json --wait`
     Add {
-        /// The file; `-` reads stdin
+        /// Read the definition from this file; `-` reads stdin
         file: String,
-        /// Only tell what would happen
+        /// Show the changes without applying them
         #[arg(long, conflicts_with = "wait")]
         dry_run: bool,
         #[command(flatten)]
         change: Change,
     },
-    /// Tell what adding or updating from a file would change, instance by instance
+    /// Show how a definition would change an app and each of its instances
+    ///
+    /// Example: `allot app diff web.json`
     Diff {
-        /// The file; `-` reads stdin
+        /// Read the definition from this file; `-` reads stdin
         file: String,
     },
-    /// Add the services of a compose file as a group of apps
+    /// Import the services of a Docker Compose file as a group of apps
+    ///
+    /// Example: `allot app import compose.yml --name shop`
     Import {
-        /// The file; `-` reads stdin
+        /// Read this Compose file; `-` reads stdin
         file: String,
-        /// What the group is called [default: the file's `name`, else its folder's]
+        /// Set the group's name [default: the file's `name`, or the name of its directory]
         #[arg(long)]
         name: Option<String>,
-        /// Only print the group's definition
+        /// Print the group's definition without creating it
         #[arg(long, conflicts_with_all = ["wait", "force"])]
         print: bool,
         #[command(flatten)]
         change: Change,
     },
-    /// List the apps and pods
+    /// List apps and pods
+    ///
+    /// Example: `allot app list --watch`
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show one app and its tasks
+    /// Show an app and its tasks
+    ///
+    /// Example: `allot app show /web`
     Show {
-        /// Its id
+        /// App id
         app: String,
     },
-    /// Change the number of instances
+    /// Set the number of instances of an app
+    ///
+    /// Example: `allot app scale /web 3`
     Scale {
-        /// Its id
+        /// App id
         app: String,
-        /// How many are wanted; 0 suspends it
+        /// Number of instances; 0 suspends the app
         #[arg(allow_negative_numbers = true)]
         instances: u32,
         #[command(flatten)]
         change: Change,
     },
-    /// Replace every instance by a new one of the same definition
+    /// Replace all instances of an app in a rolling restart
+    ///
+    /// Example: `allot app restart /web --wait`
     Restart {
-        /// Its id
+        /// App id
         app: String,
         #[command(flatten)]
         change: Change,
     },
-    /// Change the fields that a JSON file gives and keep the others
+    /// Update the fields given in a JSON file and keep the others
+    ///
+    /// Example: `allot app update /web changes.json --wait`
     Update {
-        /// Its id, or that of a group
+        /// App or group id
         app: String,
-        /// The file; `-` reads stdin. Of a group it names every app that stays
+        /// Read the changes from this file; `-` reads stdin. A group's `apps` list must name every
+        /// app to keep
         file: String,
         #[command(flatten)]
         change: Change,
     },
-    /// Remove an app and kill its tasks
+    /// Delete an app and kill its tasks
+    ///
+    /// Example: `allot app rm /web`
     #[command(visible_alias = "remove")]
     Rm {
-        /// Its id
+        /// App id, or group id with --group
         app: String,
-        /// It is a group: remove every app in it
+        /// Delete a group and all of its apps
         #[arg(long)]
         group: bool,
-        /// Return only when its last task has ended
+        /// Wait until the last task has stopped
         #[arg(long)]
         wait: bool,
     },
     /// List the versions of an app, newest first
+    ///
+    /// Example: `allot app versions /web`
     Versions {
-        /// Its id
+        /// App id
         app: String,
     },
-    /// Go back to an earlier version
+    /// Roll an app back to an earlier version
+    ///
+    /// Example: `allot app rollback /web --wait`
     Rollback {
-        /// Its id
+        /// App id
         app: String,
-        /// Which, from `allot app versions` [default: the one before the present one]
+        /// Version from `allot app versions` [default: the previous version]
         version: Option<String>,
         #[command(flatten)]
         change: Change,
     },
-    /// Print what the instances wrote
+    /// Print the output of an app's instances
+    ///
+    /// Example: `allot app logs /web --follow`
     Logs {
-        /// Its id
+        /// App id
         app: String,
-        /// Go on until the instances end
+        /// Stream new output until the instances exit
         #[arg(long, short)]
         follow: bool,
-        /// What they wrote on stderr instead of stdout
+        /// Print stderr instead of stdout
         #[arg(long)]
         stderr: bool,
     },

@@ -20,7 +20,7 @@ use names::Kind;
 /// Arguments of `allot completions`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// For which shell
+    /// Shell to print the script for
     shell: Shell,
 }
 

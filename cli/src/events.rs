@@ -10,7 +10,7 @@ use crate::output::{self, Cell, Format, Row, Tone};
 /// Arguments of `allot events`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// After the recent past, go on with what happens
+    /// Stream new events after printing the recent ones
     #[arg(long, short)]
     follow: bool,
 }

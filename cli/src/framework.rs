@@ -17,15 +17,19 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List the frameworks
+    /// List frameworks
+    ///
+    /// Example: `allot framework list --watch`
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: Watch,
     },
-    /// Remove a framework for good and kill its tasks
+    /// Remove a framework permanently and kill its tasks
+    ///
+    /// Example: `allot framework rm sweep`
     Rm {
-        /// Its id, the beginning of it, or its name
+        /// Framework id, id prefix or name
         framework: String,
     },
 }

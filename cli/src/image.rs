@@ -24,32 +24,40 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List the images that nodes have
+    /// List the images cached on nodes
+    ///
+    /// Example: `allot image list --node node1`
     #[command(visible_alias = "ls")]
     List {
-        /// Of these nodes alone, each by its id, the beginning of it, or its host name
+        /// List only the images on this node (id, id prefix or host name; repeatable) [default: all
+        /// nodes]
         #[arg(long = "node", value_name = "NODE")]
         nodes: Vec<String>,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Bring an image to nodes before a task needs it
+    /// Pull an image to nodes before a task needs it
+    ///
+    /// Example: `allot image pull nginx:1.27`
     Pull {
-        /// As for Docker: nginx:1.27, registry.example:5000/team/app:2
+        /// Image reference in Docker's syntax, such as nginx:1.27 or
+        /// registry.example:5000/team/app:2
         image: String,
-        /// To these nodes alone [default: all]
+        /// Pull only to this node (repeatable) [default: all nodes]
         #[arg(long = "node", value_name = "NODE")]
         nodes: Vec<String>,
-        /// Ask the registry also where the image is there
+        /// Check the registry even if the image is already cached
         #[arg(long)]
         anew: bool,
     },
-    /// Delete an image from nodes; they would do so themselves when they need the space
+    /// Delete a cached image; nodes also delete images automatically when they need space
+    ///
+    /// Example: `allot image remove nginx:1.27 --node node1`
     #[command(visible_alias = "rm")]
     Remove {
-        /// Its name, its id, or the beginning of that
+        /// Image name, id or id prefix
         image: String,
-        /// From these nodes alone [default: all]
+        /// Delete only from this node (repeatable) [default: all nodes]
         #[arg(long = "node", value_name = "NODE")]
         nodes: Vec<String>,
     },

@@ -35,62 +35,83 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Submit the jobs of an HTCondor submit file
+    /// Submit jobs from an HTCondor submit file
+    ///
+    /// Example: `allot job submit wordcount.sub --wait`
     Submit(submit::Submit),
-    /// Submit one command as a job
+    /// Submit a command as a job or job array
+    ///
+    /// Example: `allot job run --mem 256 --stdout date.txt --wait -- /bin/date`
     Run(submit::Run),
-    /// Run the jobs of a DAG file, each when those before it are done; `condor_submit_dag` does it in the
-    /// background
+    /// Run a DAG workflow in the foreground; use `condor_submit_dag` to run it in the background
+    ///
+    /// Example: `allot job dag pipeline.dag --max-jobs 50`
     Dag(dag::Args),
-    /// List clusters of jobs, or the jobs of some
+    /// List job clusters, or the jobs in them
+    ///
+    /// Example: `allot job list 12 --state held`
     #[command(visible_alias = "ls")]
     List(list::List),
-    /// Show one job
+    /// Show a job
+    ///
+    /// Example: `allot job show 12.3`
     Show {
-        /// The job, as CLUSTER.PROC
+        /// Job id, as CLUSTER.PROC
         job: String,
     },
-    /// Remove jobs for good
-    Rm(Act),
-    /// Stop jobs and keep them until they are released
-    Hold(Act),
-    /// Let held jobs run again
-    Release(Act),
-    /// Change what jobs ask for, from their next run on
+    /// Remove jobs permanently
     ///
-    /// For example: allot job edit 12.3 request_memory=2G
+    /// Example: `allot job rm 12.3 13`
+    Rm(Act),
+    /// Hold jobs: stop them and keep them in the queue until they are released
+    ///
+    /// Example: `allot job hold 12 --reason "wrong input"`
+    Hold(Act),
+    /// Release held jobs so that they can run again
+    ///
+    /// Example: `allot job release 12`
+    Release(Act),
+    /// Change the resource requests or priority of jobs, starting with their next run
+    ///
+    /// Example: `allot job edit 12.3 request_memory=2G`
     Edit {
-        /// Jobs, as CLUSTER or CLUSTER.PROC, and settings: `request_cpus`, `request_memory`,
-        /// `request_disk`, `priority`
+        /// Job ids (CLUSTER or CLUSTER.PROC) and new values for `request_cpus`, `request_memory`,
+        /// `request_disk` or `priority`
         #[arg(required = true, value_name = "JOB|NAME=VALUE")]
         words: Vec<String>,
     },
-    /// Wait until jobs have ended; fails when one of them did not succeed
+    /// Wait for jobs to finish, and exit with an error if any of them did not succeed
+    ///
+    /// Example: `allot job wait 12 13.0`
     Wait {
-        /// CLUSTER or CLUSTER.PROC
+        /// Job ids, as CLUSTER or CLUSTER.PROC
         #[arg(required = true)]
         jobs: Vec<String>,
     },
-    /// Print what a job writes
+    /// Print the output of a job
+    ///
+    /// Example: `allot job logs 12.3 --follow`
     Logs {
-        /// The job, as CLUSTER.PROC; of a CLUSTER, its first
+        /// Job id, as CLUSTER.PROC; CLUSTER selects the cluster's first job
         job: String,
-        /// Go on until the job ends
+        /// Stream new output until the job finishes
         #[arg(long, short)]
         follow: bool,
-        /// Standard error instead of standard output
+        /// Print stderr instead of stdout
         #[arg(long)]
         stderr: bool,
     },
-    /// List who uses the queue, or change somebody's share
+    /// List fair-share accounts, or change an account's priority factor or quota
     ///
-    /// For example: allot job account physics --quota 100 --surplus=true
+    /// Example: `allot job account physics --quota 100 --surplus true`
     Account(account::Args),
-    /// List jobs that have ended, the latest first
+    /// List finished jobs, newest first
+    ///
+    /// Example: `allot job history 12 --limit 50`
     History {
-        /// CLUSTER or CLUSTER.PROC; all when none is named
+        /// Job ids, as CLUSTER or CLUSTER.PROC [default: all jobs]
         jobs: Vec<String>,
-        /// At most so many
+        /// List at most this many jobs
         #[arg(long, short = 'n', default_value_t = 20, value_name = "N")]
         limit: u32,
         #[command(flatten)]
@@ -100,13 +121,13 @@ enum Command {
 
 #[derive(Debug, clap::Args)]
 struct Act {
-    /// CLUSTER or CLUSTER.PROC
+    /// Job ids, as CLUSTER or CLUSTER.PROC
     #[arg(required_unless_present = "all")]
     jobs: Vec<String>,
-    /// Every job there is
+    /// Select all jobs
     #[arg(long, conflicts_with = "jobs")]
     all: bool,
-    /// Why, for the event log
+    /// Record this reason in the event log
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }

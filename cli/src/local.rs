@@ -15,41 +15,43 @@ use crate::signals;
 /// Arguments of `allot local`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How many agents
+    /// Start this many agents
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=100))]
     agents: u16,
-    /// Folder of everything that lasts [default: allot/local in $XDG_STATE_HOME, which is
-    /// ~/.local/state unless set]
+    /// Store persistent data in this directory [default: allot/local in $XDG_STATE_HOME, or in
+    /// ~/.local/state if that is unset]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// The master's port, which the agents' ports follow; 0 picks a free one for every role
+    /// Serve the master on this port and the agents on the following ones; 0 picks a free port for
+    /// every component
     #[arg(long, default_value_t = 5050)]
     port: u16,
-    /// The services framework's port [default: 8080, or 0 with --port 0]
+    /// Serve the services framework on this port [default: 8080, or 0 with --port 0]
     #[arg(long, value_name = "PORT")]
     services_port: Option<u16>,
-    /// The role of the services framework; its apps may ask for what is reserved for that
-    /// [default: services; `*` where the framework already ran in `*`]
+    /// Run the services framework in this role, whose reservations its apps may use
+    /// [default: services; `*` if the framework already ran in `*`]
     #[arg(long, value_name = "ROLE")]
     services_role: Option<allotment_types::Role>,
-    /// The batch framework's port [default: 9618, or 0 with --port 0]
+    /// Serve the batch framework on this port [default: 9618, or 0 with --port 0]
     #[arg(long, value_name = "PORT")]
     batch_port: Option<u16>,
-    /// The Spark framework's port [default: 7070 beside a master on 5050 if it is free, else 0]
+    /// Serve the Spark framework on this port [default: 7070 if it is free and the master uses
+    /// 5050, otherwise 0]
     #[arg(long, value_name = "PORT")]
     spark_port: Option<u16>,
-    /// What each agent hands out, such as `cpus:2;mem:2048;ports:[31000-31099]`; give it once for
-    /// all agents or once per agent [default, also for kinds left out: an equal share of this
+    /// Set an agent's resources, such as `cpus:2;mem:2048;ports:[31000-31099]`; pass it once for
+    /// all agents or once per agent [default for each omitted resource: an equal share of this
     /// machine]
     #[arg(long, value_name = "RESOURCES", value_parser = allotment_agent::resources)]
     resources: Vec<Resources>,
     #[command(flatten)]
     oversubscription: roles::oversubscription::OversubscriptionFlags,
-    /// Where the master and the agents stand, as region/zone; give it once for all or once per
-    /// agent: the master then stands in the first one
+    /// Set the fault domain; pass it once for all agents or once per agent. The master uses the
+    /// first one [default: none]
     #[arg(long, value_name = "REGION/ZONE")]
     domain: Vec<FaultDomain>,
-    /// How long a framework may hold an offer
+    /// Rescind an offer that a framework has not answered within this time [default: 5m]
     #[arg(long, value_parser = roles::duration, value_name = "DURATION")]
     offer_timeout: Option<Duration>,
     #[command(flatten)]

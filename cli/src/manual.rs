@@ -10,7 +10,7 @@ use crate::{cli, output};
 /// Arguments of `allot manual`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Write a page for each command into this folder, as packages have them
+    /// Write one man page per command to this directory [default: print the main page]
     #[arg(long, value_name = "DIR")]
     all: Option<PathBuf>,
 }

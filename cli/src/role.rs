@@ -21,35 +21,45 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List the roles
+    /// List roles
+    ///
+    /// Example: `allot role list --watch`
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show one role
+    /// Show a role
+    ///
+    /// Example: `allot role show eng/web`
     Show {
-        /// Its name, such as eng/web
+        /// Role name, such as eng/web
         role: String,
     },
-    /// Set how much a role's share counts; offers to the roles it competes with are rescinded
+    /// Set a role's fair-share weight and rescind the offers to competing roles
+    ///
+    /// Example: `allot role weight eng 2`
     Weight {
-        /// Its name, such as eng/web
+        /// Role name, such as eng/web
         role: String,
-        /// From 0.001 up; roles have weight 1 unless set
+        /// New weight, at least 0.001; a role's weight is 1 until you set it
         weight: f64,
     },
-    /// List the tasks that wait for resources, and why they wait
+    /// List the tasks that are waiting for resources, with the reasons
+    ///
+    /// Example: `allot role demand --watch`
     Demand {
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show whether tasks are preempted for guarantees, or turn that on or off
+    /// Show, enable or disable preemption for quota guarantees
+    ///
+    /// Example: `allot role preemption off`
     Preemption {
         #[command(subcommand)]
         change: Option<crate::demand::Preemption>,
     },
-    /// What roles may have at most and are promised at least
+    /// Manage the resource limits and guarantees of roles
     Quota {
         #[command(subcommand)]
         command: Quota,
@@ -58,28 +68,36 @@ enum Command {
 
 #[derive(Debug, clap::Subcommand)]
 enum Quota {
-    /// Show the quota of a role; without a name, of every role that has one
+    /// Show a role's quota, or all quotas
+    ///
+    /// Example: `allot role quota show eng`
     Show {
-        /// Its name, such as eng/web
+        /// Role name, such as eng/web [default: all roles with a quota]
         role: Option<String>,
     },
-    /// Replace the quota of a role
+    /// Set a role's quota, replacing the previous one
+    ///
+    /// Example: `allot role quota set eng --limit cpus=8,mem=16g --guarantee cpus=2`
     Set {
-        /// Its name, such as eng/web
+        /// Role name, such as eng/web
         role: String,
-        /// Never more than this, for the role and those below it: cpus=8,mem=16384
+        /// Limit the role and its subroles to these amounts, such as cpus=8,mem=16384 [default: no
+        /// limit]
         #[arg(long, value_parser = amounts, value_name = "AMOUNTS")]
         limit: Option<Amounts>,
-        /// Kept available for the role: cpus=2
+        /// Guarantee these amounts to the role, such as cpus=2 [default: no guarantee]
         #[arg(long, value_parser = amounts, value_name = "AMOUNTS")]
         guarantee: Option<Amounts>,
-        /// Limit the role although it uses more: it gets nothing until it is below
+        /// Set the limit even if the role uses more; it gets nothing new until it is below the
+        /// limit
         #[arg(long)]
         force: bool,
     },
-    /// Remove the quota of a role
+    /// Remove a role's quota
+    ///
+    /// Example: `allot role quota rm eng`
     Rm {
-        /// Its name, such as eng/web
+        /// Role name, such as eng/web
         role: String,
     },
 }

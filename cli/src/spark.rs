@@ -19,46 +19,56 @@ use crate::{discover, exit, http, task};
 /// What follows `allot spark`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Write the settings that point Spark at this cluster and print their folder, for
-    /// `export SPARK_CONF_DIR=$(allot spark conf)`
+    /// Write a Spark configuration for this cluster and print its directory
+    ///
+    /// Example: `export SPARK_CONF_DIR=$(allot spark conf --role eng)`
     Conf(conf::Args),
-    /// List the applications
+    /// List Spark applications
+    ///
+    /// Example: `allot spark list --all`
     #[command(visible_alias = "ls")]
     List {
-        /// With those that ended lately
+        /// Include recently finished applications
         #[arg(long, short)]
         all: bool,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show one application with its executors
+    /// Show an application and its executors
+    ///
+    /// Example: `allot spark show word-count`
     Show(Named),
-    /// Print what its driver wrote, if that runs in the cluster, else its latest executor
+    /// Print the output of an application's driver, or of its latest executor if the driver runs
+    /// outside the cluster
+    ///
+    /// Example: `allot spark logs word-count --executor 2`
     Logs {
         #[command(flatten)]
         named: Named,
-        /// The executor of this number instead
+        /// Print the output of the executor with this number
         #[arg(long, short, value_name = "NUMBER")]
         executor: Option<String>,
-        /// Go on until it ends
+        /// Stream new output until the process exits
         #[arg(long, short)]
         follow: bool,
-        /// A driver's stderr, which has Spark's log [default for executors]
+        /// Print stderr, which contains Spark's log [default for executors]
         #[arg(long, conflicts_with = "stdout")]
         stderr: bool,
-        /// An executor's stdout [default for drivers]
+        /// Print stdout [default for drivers]
         #[arg(long)]
         stdout: bool,
     },
-    /// Wait until an application ends, and exit with its exit status
+    /// Wait for an application to finish, and exit with its exit code
     Wait(wait::Args),
-    /// End an application: its executors, and its driver if that runs in the cluster
+    /// Kill an application's executors, and its driver if it runs in the cluster
+    ///
+    /// Example: `allot spark rm word-count`
     Rm(Named),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Named {
-    /// Its id, the beginning of it, or its name
+    /// Application id, id prefix or name
     application: String,
 }
 

@@ -31,44 +31,56 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List the tasks
+    /// List tasks
+    ///
+    /// Example: `allot task list --framework services --all`
     #[command(visible_alias = "ls")]
     List {
-        /// With the tasks that ended lately
+        /// Include recently finished tasks
         #[arg(long, short)]
         all: bool,
-        /// Only of this framework: its id, the beginning of it, or its name
+        /// List only the tasks of this framework (id, id prefix or name)
         #[arg(long)]
         framework: Option<String>,
-        /// Only on this agent: its id, the beginning of it, or its host name
+        /// List only the tasks on this agent (id, id prefix or host name)
         #[arg(long)]
         node: Option<String>,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show one task
+    /// Show a task
+    ///
+    /// Example: `allot task show web.3f2a`
     Show {
-        /// Its id or the beginning of it
+        /// Task id or id prefix
         task: String,
     },
-    /// Print what a task wrote
+    /// Print the output of a task
+    ///
+    /// Example: `allot task logs web.3f2a --follow`
     Logs {
-        /// Its id or the beginning of it
+        /// Task id or id prefix
         task: String,
-        /// Go on until the task ends
+        /// Stream new output until the task exits
         #[arg(long, short)]
         follow: bool,
-        /// What it wrote on stderr instead of stdout
+        /// Print stderr instead of stdout
         #[arg(long)]
         stderr: bool,
     },
     /// Run a command in a task's container
+    ///
+    /// Example: `allot task exec -it web.3f2a -- sh`
     Exec(exec::Args),
-    /// Print what a task writes from now on, type to its terminal if it has one, and exit as it does
+    /// Attach to a task's output, and to its terminal if it has one, and exit with its exit code
+    ///
+    /// Example: `allot task attach web.3f2a`
     Attach(attach::Args),
-    /// Kill a task as its framework could
+    /// Kill a task on behalf of its framework
+    ///
+    /// Example: `allot task kill web.3f2a`
     Kill {
-        /// Its id or the beginning of it
+        /// Task id or id prefix
         task: String,
     },
 }

@@ -35,10 +35,10 @@ use story::Story;
 /// Arguments of `allot demo`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Stop at the end instead of staying up; exit with 0 only if every check held
+    /// Exit when the demo ends, with code 0 only if all checks passed
     #[arg(long)]
     exit: bool,
-    /// Folder to work in, which is kept [default: a temporary one]
+    /// Work in this directory and keep it afterwards [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }

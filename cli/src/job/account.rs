@@ -11,12 +11,12 @@ use crate::output::{self, Cell, Row};
 /// Arguments of `allot job account`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// A user, an accounting group, or a user of one (group.user) to change; without, all are listed
+    /// Account: a user, an accounting group or group.user [default: list all accounts]
     name: Option<String>,
-    /// 1000 for everybody; 2000 halves a share
+    /// Set the priority factor; accounts start with 1000, and 2000 halves the share
     #[arg(long, value_name = "F", requires = "name")]
     factor: Option<f64>,
-    /// Cores that it gets at most, with those below it; -1 for no quota
+    /// Limit the account and those below it to this many cores; -1 removes the quota
     #[arg(
         long,
         value_name = "CORES",
@@ -24,7 +24,7 @@ pub(super) struct Args {
         allow_negative_numbers = true
     )]
     quota: Option<f64>,
-    /// Whether it may use more than its quota when nobody else wants it
+    /// Allow the account to exceed its quota with cores that no other account wants
     #[arg(long, value_name = "BOOL", requires = "name")]
     surplus: Option<bool>,
 }

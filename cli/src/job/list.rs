@@ -15,12 +15,13 @@ use crate::output::{self, Cell, Row, Tone, Watch};
 /// Arguments of `allot job list`.
 #[derive(Debug, clap::Args)]
 pub(super) struct List {
-    /// CLUSTER or CLUSTER.PROC: list their unfinished jobs; without, the clusters
+    /// List the unfinished jobs with these ids, as CLUSTER or CLUSTER.PROC [default: list the
+    /// clusters]
     jobs: Vec<String>,
     /// List the jobs of all clusters
     #[arg(long, short)]
     all: bool,
-    /// Only jobs in this state
+    /// List only jobs in this state
     #[arg(long, value_parser = ["idle", "running", "held"])]
     state: Vec<String>,
     #[command(flatten)]

@@ -20,12 +20,12 @@ use crate::output;
 /// Arguments of `allot job submit`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Submit {
-    /// The submit file; `-` reads it from stdin
+    /// Submit file; `-` reads stdin
     file: PathBuf,
-    /// Wait until all its jobs have ended
+    /// Wait until all submitted jobs have finished
     #[arg(long, short)]
     wait: bool,
-    /// Check the file and count its jobs without submitting them
+    /// Validate the file and count its jobs without submitting them
     #[arg(long)]
     dry_run: bool,
 }
@@ -33,34 +33,34 @@ pub(super) struct Submit {
 /// Arguments of `allot job run`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Run {
-    /// Cores
+    /// Request this many cores for each job
     #[arg(long, default_value_t = 1.0, allow_negative_numbers = true)]
     cpus: f64,
-    /// Memory in MiB, or with K, M, G or T
+    /// Request this much memory for each job, in MiB or with K, M, G or T [default: 128]
     #[arg(long, value_name = "MIB", value_parser = submit::values::memory_mib)]
     mem: Option<u64>,
-    /// How many equal jobs
+    /// Submit this many identical jobs
     #[arg(long, default_value_t = 1, value_name = "N")]
     count: u32,
-    /// Run again after a failure, at most so many times
+    /// Retry a failed job at most this many times [default: no retries]
     #[arg(long, value_name = "N")]
     max_retries: Option<u32>,
-    /// A name for people
+    /// Set the batch name shown in job lists
     #[arg(long, default_value = "")]
     name: String,
-    /// Where standard output goes
+    /// Write stdout to this file [default: none]
     #[arg(long, value_name = "FILE")]
     stdout: Option<PathBuf>,
-    /// Where standard error goes
+    /// Write stderr to this file [default: none]
     #[arg(long, value_name = "FILE")]
     stderr: Option<PathBuf>,
-    /// The event log
+    /// Write the job event log to this file [default: none]
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
-    /// Wait until it has ended
+    /// Wait until all submitted jobs have finished
     #[arg(long, short)]
     wait: bool,
-    /// The program, which the agent's machine has, and its arguments
+    /// Program and its arguments; the program must be installed on the agent
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
 }

@@ -15,20 +15,20 @@ use crate::files;
 /// Flags of every role with a master in it.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Flags {
-    /// The allocation module: drf, random or best-fit
+    /// Use this allocator module: drf, random or best-fit
     #[arg(long, default_value = DEFAULT, value_name = "NAME")]
     allocator: String,
-    /// Its settings: a file with JSON, or the JSON itself, such as '{"placement": "pack"}'
+    /// Configure the allocator with a JSON file or inline JSON, such as '{"placement": "pack"}'
+    /// [default: the module's defaults]
     #[arg(long, value_name = "FILE|JSON")]
     allocator_config: Option<String>,
-    /// The smallest bundles worth an offer, any one of them, such as cpus:0.01|mem:32
+    /// Offer only resources that contain at least one of these bundles [default: cpus:0.01|mem:32]
     #[arg(long, value_name = "RESOURCES|...")]
     min_allocatable_resources: Option<String>,
-    /// Resources that do not count in shares, such as gpus
+    /// Exclude these resources from fair shares, such as gpus [default: none]
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     fair_sharing_excluded_resource_names: Vec<String>,
-    /// Whether agents with GPUs are offered only to frameworks with the capability GPU_RESOURCES
-    /// [default: true]
+    /// Offer agents with GPUs only to frameworks with the GPU_RESOURCES capability [default: true]
     #[arg(long, value_name = "BOOL")]
     filter_gpu_resources: Option<bool>,
 }

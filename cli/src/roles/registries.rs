@@ -7,13 +7,14 @@ use allotment_agent::ProvisionSettings;
 /// Where images come from.
 #[derive(Debug, clap::Args)]
 pub(super) struct Registries {
-    /// Docker's config.json with credentials for registries
+    /// Read registry credentials from this Docker config.json [default: none]
     #[arg(long, value_name = "FILE")]
     docker_config: Option<PathBuf>,
-    /// Registries that speak HTTP without encryption, beside those on this machine
+    /// Allow plaintext HTTP to these registries [default: only registries on this machine]
     #[arg(long, value_name = "HOST[:PORT],...", value_delimiter = ',')]
     insecure_registries: Vec<String>,
-    /// Who is asked before a registry itself, as docker.io=mirror.example:5000; may be repeated
+    /// Try a mirror before a registry, such as docker.io=mirror.example:5000 (repeatable)
+    /// [default: none]
     #[arg(long, value_name = "REGISTRY=HOST", value_parser = mirror)]
     registry_mirror: Vec<(String, String)>,
 }

@@ -37,27 +37,30 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Simulate whole clusters on virtual time
+    /// Simulate clusters on virtual time
     ///
-    /// With SCENARIO, a what-if experiment: agents, roles, frameworks and their load from the
-    /// file, and a report of utilisation, waiting times and fairness. Without, an hour of one
-    /// cluster per seed: three masters, twenty agents, five frameworks, operators and faults; the
-    /// invariants are checked after every step.
+    /// With SCENARIO, run a what-if experiment: read agents, roles, frameworks and their load from
+    /// the file, and report utilisation, wait times and fairness.
+    ///
+    /// Without SCENARIO, simulate one hour of a cluster per seed, with three masters, twenty
+    /// agents, five frameworks, operators and faults. Invariants are checked after every step.
+    ///
+    /// Example: `allot sim run --seeds 0..100`
     Run {
-        /// A scenario file (TOML)
+        /// Scenario file (TOML)
         #[arg(value_name = "SCENARIO", conflicts_with_all = ["seeds", "trace"])]
         scenario: Option<PathBuf>,
-        /// The seed of the scenario, instead of the file's; or the one cluster with faults to
-        /// simulate
+        /// Run the fault simulation with this seed, or override the scenario's seed [default with
+        /// SCENARIO: the seed in the file]
         #[arg(long, value_name = "S", required_unless_present_any = ["scenario", "seeds"])]
         seed: Option<u64>,
-        /// Which clusters with faults: A..B without B, or a single one
+        /// Run fault simulations for a range of seeds (A..B excludes B) or a single seed
         #[arg(long, value_parser = seeds, value_name = "A..B", conflicts_with = "seed")]
         seeds: Option<Range<u64>>,
-        /// Draw the scenario's report there
+        /// Plot the scenario's report to this SVG file
         #[arg(long, value_name = "FILE", requires = "scenario")]
         svg: Option<PathBuf>,
-        /// How many seeds to run at once [default: as many as there are cores]
+        /// Run this many seeds in parallel [default: the number of cores]
         #[arg(long, value_name = "N", requires = "seeds")]
         jobs: Option<NonZeroUsize>,
         /// Print every step of every run

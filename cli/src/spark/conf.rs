@@ -25,24 +25,26 @@ const MARK: &str = "# Your own lines go below this one. They are kept, and they 
 /// Arguments of `allot spark conf`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The role to run in, whose weight and quota then hold [default: the framework's]
+    /// Run applications in this role, under its weight and quota [default: the framework's role]
     #[arg(long)]
     role: Option<Role>,
-    /// The Unix user to run as [default: the framework's]
+    /// Run applications as this Unix user [default: the framework's user]
     #[arg(long)]
     user: Option<String>,
-    /// The Spark that agents run [default: the framework's, else the one in the same folder as
-    /// yours, else one of your version that they have]
+    /// Run this Spark distribution on agents [default: the framework's; otherwise the one at the
+    /// same path as yours; otherwise one of your version on the agent]
     #[arg(long, value_name = "FOLDER|ARCHIVE|IMAGE")]
     distribution: Option<String>,
-    /// The address by which agents reach this machine [default: the one that leads to the framework]
+    /// Set the address at which agents reach this machine [default: the local address that routes
+    /// to the framework]
     #[arg(long, value_name = "ADDRESS")]
     driver_host: Option<IpAddr>,
-    /// Where the framework serves, such as a name for all its processes [default: what the master knows]
+    /// Connect to the framework at this URL, such as a DNS name for all its processes [default: the
+    /// URL registered with the master]
     #[arg(long)]
     url: Option<String>,
-    /// Where to write; files that are there keep their settings [default: below allot/spark-conf in
-    /// $XDG_STATE_HOME, one for each cluster and role]
+    /// Write to this directory; existing files keep their settings [default: one directory per
+    /// cluster and role under allot/spark-conf in $XDG_STATE_HOME]
     #[arg(long, value_name = "FOLDER")]
     dir: Option<PathBuf>,
 }

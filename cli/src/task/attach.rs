@@ -37,7 +37,7 @@ alone again.
 Exit codes: those of `allot run`, with the task as its command; 128 + N when signal N ended this
 command.")]
 pub(super) struct Args {
-    /// The task's id or the beginning of it
+    /// Task id or id prefix
     pub(super) task: String,
 }
 

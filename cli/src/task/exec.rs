@@ -40,18 +40,18 @@ Exit codes:
   203      no such task, or it does not run
   204      master or agent cannot be reached")]
 pub(super) struct Args {
-    /// The task's id or the beginning of it
+    /// Task id or id prefix
     pub(super) task: String,
-    /// Pass standard input on
+    /// Forward stdin to the command
     #[arg(long, short)]
     interactive: bool,
-    /// Give the command a terminal: this one, where there is one
+    /// Allocate a terminal for the command, connected to your terminal if you have one
     #[arg(long, short)]
     tty: bool,
-    /// An environment variable; K alone takes its value from here (repeatable)
+    /// Set an environment variable; K without a value copies it from your environment (repeatable)
     #[arg(long, short, value_name = "K=V")]
     env: Vec<String>,
-    /// The command and its arguments, after `--`
+    /// Command and its arguments, after `--`
     #[arg(last = true, required = true, value_name = "CMD")]
     command: Vec<String>,
 }

@@ -40,36 +40,37 @@ use watch::Active;
 /// Arguments of `allot job dag`.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Args {
-    /// The file with the graph (DAGMan's language)
+    /// DAG file, in DAGMan syntax
     pub(crate) file: PathBuf,
-    /// At most so many nodes with jobs in the queue at a time; 0: any number [default: 0]
+    /// Allow at most this many nodes to have jobs in the queue; 0 means no limit [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) max_jobs: Option<usize>,
-    /// Submit no node while so many of the graph's jobs wait; 0: any number [default: 0]
+    /// Stop submitting nodes while this many of the DAG's jobs are idle; 0 means no limit
+    /// [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) max_idle: Option<usize>,
-    /// At most so many scripts before jobs at a time [default: 20]
+    /// Run at most this many PRE scripts at a time [default: 20]
     #[arg(long, value_name = "N")]
     pub(crate) max_pre: Option<usize>,
-    /// At most so many scripts behind jobs at a time [default: 20]
+    /// Run at most this many POST scripts at a time [default: 20]
     #[arg(long, value_name = "N")]
     pub(crate) max_post: Option<usize>,
-    /// Run a node's POST script also when its PRE script failed
+    /// Run a node's POST script even if its PRE script failed
     #[arg(long)]
     pub(crate) always_run_post: bool,
-    /// A file with DAGMan's settings, in the place of the graph's CONFIG
+    /// Read DAGMan settings from this file [default: the DAG's CONFIG file]
     #[arg(long, value_name = "FILE")]
     pub(crate) settings: Option<String>,
-    /// Go on from this SAVE_POINT_FILE
+    /// Resume from this SAVE_POINT_FILE
     #[arg(long, value_name = "FILE", conflicts_with = "rescue")]
     pub(crate) load_save: Option<String>,
-    /// Go on from this rescue file, FILE.rescue001 for 1 [default: the latest]
+    /// Resume from this rescue file; 1 selects FILE.rescue001 [default: the latest]
     #[arg(long, value_name = "N")]
     pub(crate) rescue: Option<u32>,
-    /// Begin anew, whatever an earlier run did
+    /// Start from the beginning and ignore earlier runs
     #[arg(long, conflicts_with = "rescue")]
     pub(crate) force: bool,
-    /// What its jobs are known by together
+    /// Set the id that all jobs of the DAG share
     #[arg(long, default_value_t = 0, hide = true)]
     pub(crate) id: u32,
 }
