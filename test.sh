@@ -20,6 +20,7 @@ step() { printf '\n== %s\n' "$*"; }
 # haproxy: a load balancer that follows the event stream of services.
 # chromium, a font, tmux, prometheus: the page, `allot top`, the alert rules. npm: lints and types of the page.
 # default-jre-headless: Apache Spark.
+# libnss-extrausers: accounts that only getent finds.
 # openssl: a server for health checks over HTTPS.
 # qemu, busybox, cpio, binutils: a virtual machine with cgroup v2 (agent/tests/cgroup2/run.sh).
 need=()
@@ -34,6 +35,7 @@ command -v skopeo >/dev/null || need+=(skopeo)
 command -v umoci >/dev/null || need+=(umoci)
 command -v buildah >/dev/null || need+=(buildah)
 command -v mmdebstrap >/dev/null || need+=(mmdebstrap)
+[ -d /var/lib/extrausers ] || need+=(libnss-extrausers)
 command -v curl >/dev/null || need+=(curl)
 command -v haproxy >/dev/null || need+=(haproxy)
 command -v "${CHROMIUM:-chromium}" >/dev/null || need+=(chromium fonts-dejavu-core)

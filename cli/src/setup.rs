@@ -235,7 +235,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
 /// Users, folders and units, as far as a package has not brought them.
 fn prepare(plan: &Plan) -> anyhow::Result<()> {
     for user in [USER, TASK_USER] {
-        if nix::unistd::User::from_name(user).ok().flatten().is_none() {
+        if allotment_security::accounts::by_name(user)?.is_none() {
             call("useradd", &["--system", "--no-create-home", user])?;
         }
     }
@@ -378,10 +378,10 @@ fn write_secret(secret: &str) -> anyhow::Result<()> {
 
 fn give(path: &str, user: &str, mode: u32) -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
-    let known = nix::unistd::User::from_name(user)?;
+    let known = allotment_security::accounts::by_name(user)?;
     let known = known.with_context(|| format!("there is no user {user}"))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
-    nix::unistd::chown(path, Some(known.uid), Some(known.gid))?;
+    std::os::unix::fs::chown(path, Some(known.uid), Some(known.gid))?;
     Ok(())
 }
 

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{ExecutorId, Name, TaskId};
 
+use crate::Task;
+
 /// What is said in addition of the tasks and executors of one call.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Extras {
@@ -25,6 +27,8 @@ pub struct TaskExtras {
     /// What its agent finds out again and again without judging it; see
     /// [`crate::Scheduler::check`].
     pub check: Option<mesos::CheckInfo>,
+    /// Its account on the agent's host; see [`Task::with_host_user`].
+    pub host_user: Option<String>,
 }
 
 /// What is said in addition of one executor.
@@ -35,6 +39,24 @@ pub struct ExecutorExtras {
     pub container: Option<mesos::ContainerInfo>,
     /// The Unix user of a custom one.
     pub user: Option<String>,
+    /// The host account of a custom one; see [`Task::with_host_user`].
+    pub host_user: Option<String>,
+}
+
+impl Task {
+    /// Sets the task's account on the agent's host. The default is [`Task::user`], else the
+    /// framework's user.
+    ///
+    /// A task without an image runs as this account. With an image, [`Task::user`] or the image
+    /// chooses the user inside the container, and host files are accessed as this account.
+    ///
+    /// The account is recorded in `extras`, so launch the task with
+    /// [`crate::Handle::call_with`] and the same `extras`.
+    #[must_use]
+    pub fn with_host_user(self, account: impl Into<String>, extras: &mut Extras) -> Self {
+        extras.task(&self.id).host_user = Some(account.into());
+        self
+    }
 }
 
 impl Extras {
@@ -85,6 +107,9 @@ impl Extras {
                 continue;
             };
             task.check = extras.check.clone().map(Box::new);
+            if let Some(command) = &mut task.command {
+                command.host_user.clone_from(&extras.host_user);
+            }
             for (name, &value) in &extras.limits {
                 let limit = mesos::value::Scalar { value };
                 task.limits.insert(name.as_str().to_owned(), limit);
@@ -99,6 +124,7 @@ impl Extras {
             }
             if let Some(command) = &mut executor.command {
                 command.user.clone_from(&extras.user);
+                command.host_user.clone_from(&extras.host_user);
             }
         }
     }

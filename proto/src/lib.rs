@@ -40,6 +40,7 @@ mod generated {
 }
 
 pub mod convert;
+mod host_user;
 pub mod json;
 pub mod policy;
 pub mod recordio;

@@ -10,9 +10,11 @@
 //! - [`http`]: servers and clients on such connections. `crowd`: how many one stranger may have.
 //! - [`site`]: an operator's own certificate. `tickets`: whoever comes again. [`sealed`]: secrets at
 //!   rest.
+//! - [`accounts`]: Unix accounts and groups of this host.
 //!
 //! Who exists and what he was granted is the masters' to know: they keep it in their registry.
 
+pub mod accounts;
 pub mod authority;
 mod clock;
 pub mod credentials;

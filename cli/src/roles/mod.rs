@@ -227,9 +227,7 @@ pub(crate) fn state_folder(role: &str) -> anyhow::Result<PathBuf> {
 
 /// The name of the user who runs this process; the number when there is no name.
 pub(crate) fn user() -> String {
-    let uid = nix::unistd::geteuid();
-    let known = nix::unistd::User::from_uid(uid).ok().flatten();
-    known.map_or_else(|| uid.to_string(), |user| user.name)
+    allotment_security::accounts::current_user()
 }
 
 /// Where others reach what listens on every interface: by this machine's name. `None`: at the

@@ -63,6 +63,7 @@ pub(crate) fn command(
         value,
         arguments,
         user: user.cloned(),
+        host_user: None,
     })
 }
 

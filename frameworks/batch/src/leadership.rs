@@ -305,7 +305,7 @@ impl Process {
 /// `uid:gid` of a user of this machine, or the uid that was given instead of a name; `None`: there
 /// is none of that name.
 fn numbers_of(user: &str) -> Option<String> {
-    match nix::unistd::User::from_name(user).ok().flatten() {
+    match allotment_security::accounts::by_name(user).ok().flatten() {
         Some(known) => Some(format!("{}:{}", known.uid, known.gid)),
         None => user.parse().ok().map(|uid: u32| uid.to_string()),
     }
@@ -313,7 +313,5 @@ fn numbers_of(user: &str) -> Option<String> {
 
 /// The name of the Unix user as whom this process works; his number when he has no name.
 fn process_user() -> String {
-    let uid = nix::unistd::geteuid();
-    let known = nix::unistd::User::from_uid(uid).ok().flatten();
-    known.map_or_else(|| uid.to_string(), |user| user.name)
+    allotment_security::accounts::current_user()
 }

@@ -3,28 +3,25 @@
 //! The thread that does it becomes that user for as long, so the kernel decides, with access lists,
 //! quotas and network file systems, and nothing can change between a check and the use.
 
-use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
 use allotment_proto::allot::JobUser;
-use nix::unistd::{User, getegid, geteuid, getgrouplist, getgroups};
+use allotment_security::accounts;
+use nix::unistd::{getegid, geteuid, getgroups};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 use rustix::thread::{Gid, Uid, set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 /// The account of this name; `None`: this machine has none, or it is root's.
 pub(crate) fn find(name: &str) -> io::Result<Option<JobUser>> {
-    let Some(user) = User::from_name(name)?.filter(|user| !user.uid.is_root()) else {
-        return Ok(None);
-    };
-    let groups = getgrouplist(&CString::new(name)?, user.gid)?;
-    Ok(Some(JobUser {
-        name: user.name,
-        uid: user.uid.as_raw(),
-        gid: user.gid.as_raw(),
-        groups: groups.into_iter().map(u32::from).collect(),
+    let account = accounts::by_name(name)?.filter(|account| account.uid != 0);
+    Ok(account.map(|account| JobUser {
+        name: account.name,
+        uid: account.uid,
+        gid: account.gid,
+        groups: account.groups,
     }))
 }
 

@@ -12,6 +12,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use allotment_security::accounts;
 use allotment_types::{AgentId, ExecutorId, FrameworkId};
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -20,7 +21,6 @@ use axum::routing::get;
 use axum::{Json, Router};
 use futures_util::stream;
 use nix::fcntl::OFlag;
-use nix::unistd::{Gid, Group, Uid, User};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
@@ -103,23 +103,20 @@ async fn browse(
 }
 
 fn info(path: String, metadata: &fs::Metadata) -> FileInfo {
-    let user = User::from_uid(Uid::from_raw(metadata.uid())).ok().flatten();
-    let group = Group::from_gid(Gid::from_raw(metadata.gid()))
-        .ok()
-        .flatten();
+    let (uid, gid) = (metadata.uid(), metadata.gid());
     #[expect(
         clippy::cast_precision_loss,
         reason = "Mesos tells seconds as a double"
     )]
     let mtime = metadata.mtime() as f64;
     FileInfo {
-        gid: group.map_or_else(|| metadata.gid().to_string(), |group| group.name),
+        gid: accounts::group_name(gid).unwrap_or_else(|| gid.to_string()),
         mode: mode_text(metadata.mode()),
         mtime,
         nlink: metadata.nlink(),
         path,
         size: metadata.len(),
-        uid: user.map_or_else(|| metadata.uid().to_string(), |user| user.name),
+        uid: accounts::user_name(uid).unwrap_or_else(|| uid.to_string()),
     }
 }
 
