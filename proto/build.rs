@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "mesos/v1/executor.proto",
         "mesos/v1/agent.proto",
         "allot/v1/demand.proto",
+        "allot/v1/host.proto",
         "allot/v1/plan.proto",
         "allot/v1/subscription.proto",
         "allot/v1/task.proto",
@@ -42,6 +43,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "DagView",
         "ExecutorView",
         "FrameworkView",
+        "HolderView",
+        "HostReport",
         "ImageView",
         "InverseAnswer",
         "JobClusterView",
@@ -71,6 +74,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .message_attribute("allot.v1.UsageAccount", "#[derive(PartialOrd, Ord)]")
         // Rare, and large: masters hold and move tasks and resources by the hundred thousand.
         .boxed(".allot.v1.Launch.group_executor")
+        .boxed(".allot.v1.Register.host")
+        .boxed(".allot.v1.AgentMessage.message.host")
         .boxed(".mesos.v1.Resource.disk")
         .boxed(".mesos.v1.Resource.reservation")
         .boxed(".mesos.v1.TaskInfo.executor")
@@ -88,6 +93,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".mesos.v1.scheduler.Call.request")
         .boxed(".mesos.v1.scheduler.Call.statement")
         .boxed(".mesos.v1.scheduler.Event.plan")
+        .boxed(".mesos.v1.scheduler.Event.suspect_agents")
         .boxed(".mesos.v1.scheduler.Call.update_framework")
         .boxed(".mesos.v1.scheduler.Event.subscribed")
         .boxed(".mesos.v1.scheduler.Event.update_operation_status")

@@ -60,6 +60,9 @@ pub struct Config {
     pub gc_disk_headroom: f64,
     /// How often the disk is looked at (Mesos' `--disk_watch_interval`).
     pub disk_watch_interval: Duration,
+    /// Offers pause while fewer bytes are free on the work directory's disk. `None`: 64 MiB, or 2 %
+    /// of a smaller disk.
+    pub min_free_disk: Option<u64>,
     /// How files are fetched for tasks.
     pub fetcher: FetcherSettings,
     /// Images and networks of containers.
@@ -222,6 +225,7 @@ impl Default for Config {
             gc_delay: Duration::from_secs(7 * 24 * 3600),
             gc_disk_headroom: 0.1,
             disk_watch_interval: Duration::from_secs(60),
+            min_free_disk: None,
             fetcher: FetcherSettings::default(),
             provisioning: ProvisionSettings::default(),
             fetches_max: 8,

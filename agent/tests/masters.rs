@@ -80,7 +80,7 @@ impl Masters for Desk {
             cluster_id: view.cluster.unwrap_or("test").to_owned(),
             term: view.term,
             spread_seconds: 0.0,
-            succeeds: Vec::new(),
+            ..Default::default()
         }))
     }
 

@@ -17,10 +17,10 @@ use allotment_proto::allot::{
     AccessView, ChangeAccessRequest, ChangeAccessResponse, ListAccessRequest, WhoAmIRequest,
 };
 use allotment_security::Invitation;
-use tonic::transport::Channel;
 
 use crate::context::Context;
 use crate::exit::Failure;
+use crate::leader::Leader;
 use crate::{credentials, output};
 
 pub(crate) use authority::Args as Authority;
@@ -76,11 +76,11 @@ pub(crate) async fn whoami(ctx: &Context) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn client(ctx: &Context) -> anyhow::Result<AccessClient<Channel>> {
+async fn client(ctx: &Context) -> anyhow::Result<AccessClient<Leader>> {
     Ok(AccessClient::new(ctx.leader().await?))
 }
 
-async fn list(ctx: &Context) -> anyhow::Result<AccessView> {
+pub(crate) async fn list(ctx: &Context) -> anyhow::Result<AccessView> {
     let answer = client(ctx).await?.list(ListAccessRequest {}).await;
     Ok(answer.map_err(|status| ctx.refused(&status))?.into_inner())
 }

@@ -8,8 +8,8 @@ use futures_util::FutureExt as _;
 
 use crate::context::{self, COMMON, Connection, Context};
 use crate::{
-    access, app, completions, condor, demo, events, framework, image, job, local, manual, node,
-    output, role, roles, run, serve, setup, sim, task, top, usage, why,
+    access, app, completions, condor, demo, doctor, events, framework, image, job, local, manual,
+    node, output, role, roles, run, serve, setup, sim, task, top, usage, why,
 };
 
 /// A cluster manager in the two-level style of Apache Mesos.
@@ -92,6 +92,9 @@ enum Command {
     Secure(access::Secure),
     /// Why something stands as it does
     Why(why::Args),
+    /// Check this host and the cluster, and print a fix for each problem
+    #[command(after_help = doctor::HELP)]
+    Doctor,
     /// Simulate whole clusters on virtual time
     Sim(sim::Args),
     /// Make the commands that HTCondor has, condor_submit and its kin, for the batch queue
@@ -224,6 +227,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Ca(args) => access::authority::run(&ctx, args).boxed_local(),
         Command::Secure(args) => access::secure::run(&ctx, args).boxed_local(),
         Command::Why(ref args) => why::run(&ctx, args).boxed_local(),
+        Command::Doctor => doctor::run(&ctx).boxed_local(),
         Command::Sim(args) => return sim::run(&ctx, &args),
         Command::InstallCondor(args) => return condor::install(&args),
         Command::Serve(ref args) => serve::run(args).boxed_local(),

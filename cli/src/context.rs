@@ -3,19 +3,18 @@
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
-use allotment_client::enroll::renew;
+use allotment_client::members;
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::operator_client::OperatorClient;
 use allotment_security::Credentials;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use tonic::transport::Channel;
 
 use crate::credentials;
 use crate::discover;
 use crate::exit::Failure;
-use crate::master::agree;
-use crate::output::{self, Format};
+use crate::leader::Leader;
+use crate::output::Format;
 use crate::rpc::{self, Peer};
 
 /// Where the help of every command lists what all commands share.
@@ -96,12 +95,17 @@ impl Context {
     /// # Errors
     /// [`Failure::Usage`]: they cannot be used.
     pub(crate) fn of_person(mut connection: Connection) -> Result<Self, Failure> {
+        credentials::remember_masters();
         let file = file_named(connection.credentials.as_deref());
         let masters = connection.master.as_deref();
         if let Some(found) = credentials::of_person(file.as_deref(), masters)? {
-            if connection.master.is_none() {
-                let known = found.material().map(|held| held.masters.join(","));
-                connection.master = known.filter(|masters| !masters.is_empty());
+            let known = found
+                .material()
+                .map(|held| held.masters)
+                .unwrap_or_default();
+            members::link(&[], &known);
+            if connection.master.is_none() && !known.is_empty() {
+                connection.master = Some(known.join(","));
             }
             found.use_for_process();
         } else {
@@ -150,39 +154,24 @@ impl Context {
     }
 
     /// A client of the master's operator API.
-    pub(crate) async fn operator(&self) -> anyhow::Result<OperatorClient<Channel>> {
+    pub(crate) async fn operator(&self) -> anyhow::Result<OperatorClient<Leader>> {
         Ok(self.find_operator().await?)
     }
 
     /// The same, for those who must tell why there is none.
-    pub(crate) async fn find_operator(&self) -> Result<OperatorClient<Channel>, Failure> {
+    pub(crate) async fn find_operator(&self) -> Result<OperatorClient<Leader>, Failure> {
         let operator = OperatorClient::new(self.leader().await?);
         Ok(operator.max_decoding_message_size(allotment_proto::ANSWER_LEN_MAX))
     }
 
     /// A client of the leading master's membership API.
-    pub(crate) async fn leading_master(&self) -> anyhow::Result<MastersClient<Channel>> {
+    pub(crate) async fn leading_master(&self) -> anyhow::Result<MastersClient<Leader>> {
         Ok(MastersClient::new(self.leader().await?))
     }
 
     /// A connection to the leader of the one cluster that all masters belong to.
-    pub(crate) async fn leader(&self) -> Result<Channel, Failure> {
-        let (leader, agreed) = tokio::join!(rpc::leader(&self.masters), agree(&self.masters));
-        agreed?;
-        let leader = leader?;
-        let credentials = Credentials::of_process();
-        let credentials = credentials.map_err(|error| Failure::Usage(error.to_string()))?;
-        if !credentials.are_due() {
-            return Ok(leader);
-        }
-        match renew(credentials, leader.clone(), Vec::new()).await {
-            // The connection was made with the old one, which may be worth nothing.
-            Ok(()) => rpc::leader(&self.masters).await,
-            Err(reason) => {
-                output::note(&format!("your credentials cannot be renewed: {reason}"));
-                Ok(leader)
-            }
-        }
+    pub(crate) async fn leader(&self) -> Result<Leader, Failure> {
+        Leader::find(&self.masters).await
     }
 
     /// What a call that the master refused means for the user.

@@ -7,7 +7,10 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use allotment_client::enroll::{Newcomer, enroll, keep};
+use allotment_client::enroll::{Newcomer, enroll, keep, keep_hourly};
+use allotment_client::{members, updates};
+use allotment_security::credentials::Material;
+use allotment_security::verify::fingerprint;
 use allotment_security::{Credentials, Invitation};
 
 use crate::context::{Context, base_url};
@@ -15,6 +18,8 @@ use crate::exit::Failure;
 use crate::{files, output};
 
 const FILE: &str = "credentials.pem";
+/// Lists the masters of clusters, for processes whose credentials do not.
+const MASTERS_FILE: &str = "masters";
 /// Where a master that was set up keeps the administrator's.
 pub(crate) const ADMIN: &str = "/var/lib/allot/master/admin.pem";
 
@@ -36,6 +41,18 @@ pub(crate) fn file_of_person(named: Option<&Path>) -> Result<PathBuf, Failure> {
         Failure::Usage("HOME is not set; name a file with --credentials".to_owned())
     })?;
     Ok(settings.join("allot").join(FILE))
+}
+
+/// Remembers the masters of each cluster from one command to the next, in the user's cache.
+pub(crate) fn remember_masters() {
+    let folder = |name: &str| {
+        std::env::var_os(name)
+            .map(PathBuf::from)
+            .filter(|p| p.is_absolute())
+    };
+    if let Some(cache) = folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache"))) {
+        members::persist_in(&cache.join("allot").join(MASTERS_FILE));
+    }
 }
 
 /// Keeps what is there under another name: it may be of another cluster.
@@ -74,7 +91,16 @@ pub(crate) fn of_person(
             .material()
             .map(|held| held.masters)
             .unwrap_or_default();
-        let is_theirs = |masters: &str| masters.split(',').any(|m| known.contains(&place(m)));
+        // A master that was removed may still be named in the environment.
+        let led_to_them = |master: &str| {
+            let cluster = members::of(master).filter(|c| !c.masters().contains(&place(master)));
+            cluster.is_some_and(|cluster| cluster.masters().iter().any(|m| known.contains(m)))
+        };
+        let is_theirs = |masters: &str| {
+            masters
+                .split(',')
+                .any(|m| known.contains(&place(m)) || led_to_them(m))
+        };
         if asks_tls || masters.is_none_or(is_theirs) {
             return Ok(Some(found));
         }
@@ -102,7 +128,8 @@ pub(crate) fn token(given: &str) -> Result<Invitation, String> {
 /// How a role joins a secured cluster.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Joining {
-    /// Join a secured cluster with a token of `allot token add`, or a file that holds it; needed once
+    /// Join a secured cluster with a token of `allot token add`, or a file that holds it; needed once,
+    /// and again if the component was locked out by `allot ca retire`
     #[arg(long, value_name = "TOKEN|FILE", value_parser = token)]
     join: Option<Invitation>,
 }
@@ -126,25 +153,63 @@ impl Joining {
         folder: &Path,
         hosts: Vec<String>,
     ) -> anyhow::Result<Joined> {
+        let joined = self.open(ctx, folder, hosts).await?;
+        let (credentials, masters) = (joined.credentials.clone(), joined.masters.clone());
+        if credentials.are_there() {
+            tokio::spawn(keep(credentials, Vec::new()));
+        } else {
+            tokio::spawn(async move { updates::follow(&credentials, &masters).await });
+        }
+        Ok(joined)
+    }
+
+    /// The same for an agent, which follows changes on its session's connection.
+    ///
+    /// # Errors
+    /// As [`Self::join`].
+    pub(crate) async fn join_as_agent(
+        self,
+        ctx: &Context,
+        folder: &Path,
+        hosts: Vec<String>,
+    ) -> anyhow::Result<Joined> {
+        let joined = self.open(ctx, folder, hosts).await?;
+        if joined.credentials.are_there() {
+            tokio::spawn(keep_hourly(joined.credentials.clone()));
+        }
+        Ok(joined)
+    }
+
+    async fn open(
+        self,
+        ctx: &Context,
+        folder: &Path,
+        hosts: Vec<String>,
+    ) -> anyhow::Result<Joined> {
         let file = ctx.credentials.clone().unwrap_or_else(|| folder.join(FILE));
-        if let Some(invitation) = &self.join
-            && !file.exists()
-        {
+        if let Some(invitation) = &self.join {
             let newcomer = Newcomer {
                 name: hosts.first().cloned(),
                 hosts: hosts.clone(),
             };
-            let enrolled = enroll(invitation, newcomer).await.map_err(Failure::Usage)?;
-            enrolled.material.write(&file)?;
+            if file.exists() {
+                rejoin(&file, invitation, newcomer).await?;
+            } else {
+                let enrolled = enroll(invitation, newcomer).await.map_err(Failure::Usage)?;
+                enrolled.material.write(&file)?;
+            }
         }
         if !file.exists() {
+            if !folder.as_os_str().is_empty() {
+                members::persist_in(&folder.join(MASTERS_FILE));
+            }
             return Ok(Joined {
                 credentials: Credentials::none(),
                 masters: ctx.masters.clone(),
             });
         }
         let credentials = Credentials::read(&file)?;
-        tokio::spawn(keep(credentials.clone(), hosts));
+        credentials.set_hosts(hosts);
         let known = credentials
             .material()
             .map(|held| held.masters)
@@ -154,11 +219,54 @@ impl Joining {
         } else {
             known.iter().map(|master| base_url(master)).collect()
         };
+        members::link(&masters, &known);
         Ok(Joined {
             credentials,
             masters,
         })
     }
+}
+
+/// Replaces credentials that predate the token's CA. The identity must stay the same, because an
+/// agent's id and a framework's state are bound to it.
+async fn rejoin(file: &Path, invitation: &Invitation, newcomer: Newcomer) -> anyhow::Result<()> {
+    let old = Material::read(file)?;
+    let mut known = old.roots.iter().filter_map(fingerprint);
+    let Some(who) = old
+        .identity()
+        .filter(|_| !known.any(|ca| ca == invitation.fingerprint))
+    else {
+        return Ok(());
+    };
+    let new = match enroll(invitation, newcomer).await {
+        Ok(enrolled) => enrolled.material,
+        Err(reason) => {
+            output::note(&format!(
+                "--join is ignored, and {} is used: {reason}",
+                file.display()
+            ));
+            return Ok(());
+        }
+    };
+    let is_same_cluster = |new: &allotment_security::Identity| {
+        // A restored cluster has a new id.
+        new.cluster == who.cluster || old.masters.iter().any(|m| invitation.masters.contains(m))
+    };
+    if !new
+        .identity()
+        .is_some_and(|new| new.name == who.name && is_same_cluster(&new))
+    {
+        return Err(Failure::Usage(format!(
+            "{} belongs to {who} of cluster {}, and the token does not; make one there with \
+             `allot token add {} {}`",
+            file.display(),
+            who.cluster,
+            who.kind,
+            who.name
+        ))
+        .into());
+    }
+    Ok(new.write(file)?)
 }
 
 /// The names and addresses of a role that listens here, the one that others use first.

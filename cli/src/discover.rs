@@ -12,11 +12,11 @@ use std::time::Duration;
 use allotment_proto::allot::operator_client::OperatorClient;
 use allotment_proto::allot::{FrameworkView, ListFrameworksRequest};
 use tokio::net::TcpStream;
-use tonic::transport::Channel;
 
 use crate::clock;
 use crate::context::{Context, base_url};
 use crate::exit::Failure;
+use crate::leader::{Leader, RETRY_TIMEOUT};
 use crate::rpc::Peer;
 
 /// How long the masters may take to say where a framework serves before the default is used.
@@ -67,7 +67,7 @@ pub(crate) async fn framework(
 
 /// Where the masters know the framework to be; waits a while for one that is about to come back.
 async fn find(
-    operator: &mut OperatorClient<Channel>,
+    operator: &mut OperatorClient<Leader>,
     ctx: &Context,
     peer: Peer,
     name: &str,
@@ -95,12 +95,12 @@ async fn find(
     }
 }
 
-async fn ask(operator: &mut OperatorClient<Channel>, name: &str) -> Result<Known, String> {
+async fn ask(operator: &mut OperatorClient<Leader>, name: &str) -> Result<Known, String> {
     let listed = operator.list_frameworks(ListFrameworksRequest {});
-    match tokio::time::timeout(ANSWER_TIMEOUT, listed).await {
+    match tokio::time::timeout(RETRY_TIMEOUT, listed).await {
         Ok(Ok(listed)) => Ok(known(&listed.into_inner().frameworks, name)),
         Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err(format!("no answer within {} s", ANSWER_TIMEOUT.as_secs())),
+        Err(_) => Err(format!("no answer within {} s", RETRY_TIMEOUT.as_secs())),
     }
 }
 

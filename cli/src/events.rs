@@ -62,7 +62,7 @@ pub(crate) fn tone(kind: &str) -> Tone {
             Tone::Good
         }
         "failed" | "lost" | "error" | "unreachable" | "disconnected" | "dropped" | "gone"
-        | "silent" | "refused" => Tone::Bad,
+        | "silent" | "suspected" | "full" | "refused" => Tone::Bad,
         "staging" | "starting" | "killing" | "sent" | "rescinded" | "expired" => Tone::Busy,
         _ => Tone::Plain,
     }

@@ -1,7 +1,7 @@
 //! The `allot` binary: every role and every operator command.
 //!
 //! - [`cli`]: the tree of commands and flags.
-//! - [`context`]: which cluster a command talks to.
+//! - [`context`]: which cluster a command talks to. [`leader`]: retries across a change of leader.
 //! - [`credentials`]: who asks.
 //! - [`output`]: how anything is printed; [`exit`]: what exit codes mean.
 //! - [`condor`]: the commands of HTCondor, which are this program under their names.
@@ -22,6 +22,7 @@ mod credentials;
 mod demand;
 mod demo;
 mod discover;
+mod doctor;
 mod events;
 mod exit;
 mod files;
@@ -29,6 +30,7 @@ mod framework;
 mod http;
 mod image;
 mod job;
+mod leader;
 mod local;
 mod logging;
 mod manual;

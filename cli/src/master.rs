@@ -1,13 +1,14 @@
 //! `allot master list` and its siblings: the masters of a cluster, and the registry they keep.
 
 mod agree;
-mod check;
+pub(crate) mod check;
 
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use allotment_client::members;
 use allotment_proto::allot::change_masters_request::Change;
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::{
@@ -139,7 +140,14 @@ async fn status_of(url: &str) -> Result<MasterStatus, String> {
     asked.unwrap_or_else(|_| Err(format!("no answer within {} s", STATUS_TIMEOUT.as_secs())))
 }
 
-async fn check(ctx: &Context) -> anyhow::Result<ExitCode> {
+/// Each member of a cluster, with its status or why it has none.
+pub(crate) type Answers = Vec<(MasterView, Result<MasterStatus, String>)>;
+
+/// The status of the first master that responds, and of every master that it lists.
+///
+/// # Errors
+/// No master responds, or they belong to different clusters.
+pub(crate) async fn statuses(ctx: &Context) -> Result<(MasterStatus, Answers), Failure> {
     agree(&ctx.masters).await?;
     let mut found = Err(Failure::Usage("no master is named".to_owned()));
     for master in &ctx.masters {
@@ -148,12 +156,32 @@ async fn check(ctx: &Context) -> anyhow::Result<ExitCode> {
             break;
         }
     }
+    if found.is_err()
+        && let Some(known) = ctx.masters.iter().find_map(|m| members::of(m))
+    {
+        for master in known.masters() {
+            let status = status_of(&base_url(master)).await.ok();
+            if let Some(status) = status.filter(|status| known.is_cluster(&status.cluster_id)) {
+                found = Ok(status);
+                break;
+            }
+        }
+    }
     let first = found?;
     let mut answers = Vec::new();
     for master in &first.masters {
         answers.push((master.clone(), status_of(&base_url(&master.address)).await));
     }
+    Ok((first, answers))
+}
+
+async fn check(ctx: &Context) -> anyhow::Result<ExitCode> {
+    let (first, answers) = statuses(ctx).await?;
     let verdict = check::verdict(&first, &answers);
+    if verdict.has_quorum {
+        // Like every command, this learns the masters and renews the user's certificate.
+        let _ = tokio::time::timeout(STATUS_TIMEOUT, ctx.leader()).await;
+    }
     for line in &verdict.lines {
         output::line(line)?;
     }

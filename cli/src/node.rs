@@ -245,7 +245,8 @@ fn show(ctx: &Context, agent: &AgentView) -> anyhow::Result<()> {
             ("id", agent.id.as_str().into()),
             ("host", agent.hostname.as_str().into()),
             ("url", agent.url.as_str().into()),
-            ("state", view::state(&agent.state)),
+            ("state", view::state(state(agent))),
+            ("reason", agent.reason.as_deref().unwrap_or("-").into()),
             ("since", output::clock(agent.since).into()),
             ("activity", view::state(agent.activity())),
             ("away", away.into()),
@@ -263,22 +264,36 @@ fn show(ctx: &Context, agent: &AgentView) -> anyhow::Result<()> {
     )
 }
 
+/// The state for people. JSON keeps the state of the connection in `state`.
+fn state(agent: &AgentView) -> &str {
+    let is_full = agent
+        .host
+        .as_ref()
+        .is_some_and(|host| host.disk_full.is_some());
+    match &*agent.state {
+        _ if agent.suspect() => "suspect",
+        "registered" if is_full => "disk-full",
+        state => state,
+    }
+}
+
 impl Row for AgentView {
     const COLUMNS: &'static [&'static str] = &[
-        "ID", "HOST", "STATE", "ACTIVITY", ">FOR", ">CPUS", ">MEM", ">TASKS", "URL",
+        "ID", "HOST", "STATE", "ACTIVITY", ">FOR", ">CPUS", ">MEM", ">TASKS", "URL", "REASON",
     ];
 
     fn cells(&self) -> Vec<Cell> {
         vec![
             self.id.as_str().into(),
             self.hostname.as_str().into(),
-            view::state(&self.state),
+            view::state(state(self)),
             view::state(self.activity()),
             output::age(self.since).into(),
             view::cpus_of(&self.allocated, &self.total).into(),
             view::mem_of(&self.allocated, &self.total).into(),
             self.tasks_live.to_string().into(),
             self.url.as_str().into(),
+            self.reason.as_deref().unwrap_or("-").into(),
         ]
     }
 }

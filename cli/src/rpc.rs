@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use allotment_client::channel::{endpoint, innermost};
 use allotment_client::leader as search;
-use allotment_client::{NoAnswer, Seeker};
+use allotment_client::{Found, NoAnswer, Seeker};
 use allotment_security::{Credentials, Kind};
 use tonic::transport::Channel;
 
@@ -134,10 +134,18 @@ impl Seeker for Person {
 /// # Errors
 /// [`Failure::Usage`] when an address is none, [`Failure::Unreachable`] when nobody leads.
 pub(crate) async fn leader(masters: &[String]) -> Result<Channel, Failure> {
+    Ok(find_leader(masters).await?.channel)
+}
+
+/// The same with what the leader said of the cluster.
+///
+/// # Errors
+/// As [`leader`].
+pub(crate) async fn find_leader(masters: &[String]) -> Result<Found, Failure> {
     let mut failures = Vec::new();
     for master in masters {
         match search::find(&mut Person, master).await {
-            Ok(found) => return Ok(found.channel),
+            Ok(found) => return Ok(found),
             Err(failure) => failures.push(failure),
         }
     }

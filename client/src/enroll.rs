@@ -12,13 +12,15 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::channel::{endpoint, innermost};
-use crate::leader::{NoAnswer, Seeker, find};
+use crate::leader::{Found, NoAnswer, Seeker, find};
+use crate::updates;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often somebody who serves looks whether his certificate is due: it has days then.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// After so many looks he connects anew: by what he gets then another master knows him at once, and it
 /// is good for a week.
 const LOOKS: u32 = 48;
@@ -74,7 +76,7 @@ impl Seeker for Applicant<'_> {
     }
 }
 
-async fn leader(applicant: &mut Applicant<'_>, masters: &[String]) -> Result<Channel, String> {
+async fn leader(applicant: &mut Applicant<'_>, masters: &[String]) -> Result<Found, String> {
     let mut reasons = Vec::new();
     for master in masters {
         let url = format!(
@@ -82,7 +84,7 @@ async fn leader(applicant: &mut Applicant<'_>, masters: &[String]) -> Result<Cha
             master.strip_prefix("http://").unwrap_or(master)
         );
         match find(applicant, &url).await {
-            Ok(found) => return Ok(found.channel),
+            Ok(found) => return Ok(found),
             Err(reason) => reasons.push(reason),
         }
     }
@@ -118,6 +120,12 @@ fn material(key: Key, enrolled: allot::Enrolled) -> Material {
     }
 }
 
+/// This machine's host name, which tells apart the certificates of one principal.
+fn machine() -> Option<String> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    Some(name.trim().to_owned())
+}
+
 /// Shows a token and becomes what it makes.
 ///
 /// # Errors
@@ -144,7 +152,8 @@ async fn enroll_with(
     newcomer: Newcomer,
 ) -> Result<Enrolled, String> {
     let dial = Dial::newcomer(&invitation.fingerprint).map_err(|error| error.to_string())?;
-    let channel = leader(&mut Applicant::Newcomer(dial), &invitation.masters).await?;
+    let found = leader(&mut Applicant::Newcomer(dial), &invitation.masters).await?;
+    let channel = found.channel;
     let key = Key::make().map_err(|error| error.to_string())?;
     let request = allot::EnrollRequest {
         id: invitation.id.clone(),
@@ -153,6 +162,7 @@ async fn enroll_with(
         hosts: newcomer.hosts,
         name: newcomer.name,
         kind: kind.map(|kind| kind.to_string()),
+        machine: machine(),
     };
     let mut enrolled = answered(AccessClient::new(channel).enroll(request)).await?;
     let secret = enrolled.secret.take();
@@ -172,10 +182,17 @@ pub async fn renew(
     leader: Channel,
     hosts: Vec<String>,
 ) -> Result<(), String> {
+    // The masters record the renewal, so a certificate that cannot be stored is not requested.
+    let held = credentials.clone();
+    tokio::task::spawn_blocking(move || held.check_writable())
+        .await
+        .map_err(|died| died.to_string())?
+        .map_err(|error| error.to_string())?;
     let key = Key::make().map_err(|error| error.to_string())?;
     let request = allot::RenewRequest {
         public_key: key.public().to_vec().into(),
         hosts,
+        machine: machine(),
     };
     let enrolled = answered(AccessClient::new(leader).renew(request)).await?;
     let material = material(key, enrolled);
@@ -192,32 +209,47 @@ pub async fn renew(
 /// Why there is none.
 pub async fn leader_known_to(credentials: &Credentials) -> Result<Channel, String> {
     let masters = credentials.material().map(|held| held.masters);
-    leader(
-        &mut Applicant::Known(credentials),
-        &masters.unwrap_or_default(),
-    )
-    .await
+    let found = leader_among(credentials, &masters.unwrap_or_default()).await?;
+    Ok(found.channel)
 }
 
-/// Renews the certificate of somebody who lives long whenever it is due, for as long as this runs.
-/// Returns at once where that is done already.
+pub(crate) async fn leader_among(
+    credentials: &Credentials,
+    masters: &[String],
+) -> Result<Found, String> {
+    leader(&mut Applicant::Known(credentials), masters).await
+}
+
+/// Renews a long-running process's certificate when it is due and after a CA rotation, for as long
+/// as this runs. Returns at once if another task already does.
 pub async fn keep(credentials: Credentials, hosts: Vec<String>) {
+    if !hosts.is_empty() {
+        credentials.set_hosts(hosts);
+    }
     let Some(_keeping) = credentials.keeping() else {
         return;
     };
+    match updates::follow(&credentials, &[]).await {}
+}
+
+/// Checks the certificate at startup and then hourly. This is for agents, which run
+/// [`updates::watch`] on their session's connection, but cannot open a session once their
+/// certificate has expired.
+pub async fn keep_hourly(credentials: Credentials) {
     for look in 1_u32.. {
         if look.is_multiple_of(LOOKS) {
             // Where nobody answers the next time will do.
             let _ = leader_known_to(&credentials).await;
         }
-        if credentials.are_due() {
+        while credentials.are_due() {
             let renewed = match leader_known_to(&credentials).await {
-                Ok(leader) => renew(&credentials, leader, hosts.clone()).await,
+                Ok(leader) => renew(&credentials, leader, credentials.hosts()).await,
                 Err(reason) => Err(reason),
             };
             if let Err(reason) = renewed {
-                tracing::warn!(%reason, "the certificate cannot be renewed; trying again in an hour");
+                tracing::warn!(%reason, "cannot renew the certificate; retrying in a minute");
             }
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
     }

@@ -7,14 +7,20 @@ use std::time::Duration;
 
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::{GetLeaderRequest, GetLeaderResponse};
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+
+use crate::members::{self, Members};
 
 /// How long a master is asked to wait for a leader: a few elections.
 const WAIT: Duration = Duration::from_secs(4);
 /// A leader that takes longer to say that it leads is stopped, cut off or gone.
 const REACH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the given master has to respond before the cluster's other masters are tried too.
+const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Who looks for the leader.
 pub trait Seeker: Send + Sync {
@@ -76,12 +82,109 @@ pub struct Found {
     pub answer: Option<GetLeaderResponse>,
 }
 
-/// Finds the leader by the master at `url`.
+/// Finds the leader through the master at `url`, or through another master that is known to belong
+/// to the same cluster.
 ///
 /// # Errors
 /// What the seeker says of it.
 pub async fn find<S: Seeker>(seeker: &mut S, url: &str) -> Result<Found, S::Error> {
-    let channel = seeker.connect(url).await?;
+    let others = members::of(url);
+    let others = others.filter(|known| known.masters() != [members::bare(url)]);
+    let (entry, channel) = match others {
+        Some(known) => enter(seeker, url, &known).await?,
+        None => (url.to_owned(), seeker.connect(url).await?),
+    };
+    let found = find_through(seeker, &entry, channel).await?;
+    if let Some(answer) = &found.answer {
+        members::learn(url, answer);
+    }
+    Ok(found)
+}
+
+/// Connects to `url` or, unless that promptly names a leader, to another master of its cluster.
+async fn enter<S: Seeker>(
+    seeker: &S,
+    url: &str,
+    known: &Members,
+) -> Result<(String, Channel), S::Error> {
+    let mut given = std::pin::pin!(async {
+        let channel = seeker.connect(url).await?;
+        let answer = ask(&channel, Duration::ZERO, S::ANSWER_TIMEOUT, None).await;
+        let answer = answer.map_err(|why| seeker.unanswered(url, why))?;
+        Ok::<_, S::Error>((channel, answer.is_none_or(|answer| answer.leader.is_some())))
+    });
+    let early = match tokio::time::timeout(HEAD_START, &mut given).await {
+        Ok(Ok((channel, true))) => return Ok((url.to_owned(), channel)),
+        early => early.ok(),
+    };
+    let mut other = std::pin::pin!(enter_other(seeker, url, known));
+    let own = match early {
+        Some(own) => own,
+        None => tokio::select! {
+            own = &mut given => own,
+            entered = &mut other => return match entered {
+                Some(entered) => Ok(entered),
+                None => Ok((url.to_owned(), given.await?.0)),
+            },
+        },
+    };
+    match own {
+        Ok((channel, true)) => Ok((url.to_owned(), channel)),
+        // It may be cut off from the others, or they may all be in an election.
+        Ok((channel, false)) => {
+            let entered = tokio::time::timeout(HEAD_START, other).await;
+            Ok(entered
+                .ok()
+                .flatten()
+                .unwrap_or_else(|| (url.to_owned(), channel)))
+        }
+        Err(error) => other.await.ok_or(error),
+    }
+}
+
+/// The first master other than `url` that names a leader, or else one that responds.
+async fn enter_other<S: Seeker>(
+    seeker: &S,
+    url: &str,
+    known: &Members,
+) -> Option<(String, Channel)> {
+    let mut probes = FuturesUnordered::new();
+    for master in known.masters() {
+        if master == members::bare(url) {
+            continue;
+        }
+        let url = format!("http://{master}");
+        probes.push(tokio::time::timeout(REACH_TIMEOUT, async move {
+            let channel = seeker.connect(&url).await.ok()?;
+            let answer = ask(&channel, HEAD_START, REACH_TIMEOUT, None)
+                .await
+                .ok()??;
+            known
+                .include(&answer)
+                .then(|| ((url, channel), answer.leader.is_some()))
+        }));
+    }
+    let mut leaderless = None;
+    loop {
+        let patience = if leaderless.is_some() {
+            HEAD_START
+        } else {
+            2 * REACH_TIMEOUT
+        };
+        match tokio::time::timeout(patience, probes.next()).await {
+            Ok(Some(Ok(Some((entered, true))))) => return Some(entered),
+            Ok(Some(Ok(Some((entered, false))))) => leaderless = Some(entered),
+            Ok(Some(_)) => {}
+            Ok(None) | Err(_) => return leaderless,
+        }
+    }
+}
+
+async fn find_through<S: Seeker>(
+    seeker: &mut S,
+    url: &str,
+    channel: Channel,
+) -> Result<Found, S::Error> {
     let mut unlike = None;
     for _ in 0..S::ASKED_MAX {
         let asked = ask(&channel, WAIT, S::ANSWER_TIMEOUT, unlike.clone()).await;
@@ -158,6 +261,7 @@ async fn ask(
     let request = GetLeaderRequest {
         wait_ms: u32::try_from(wait.as_millis()).ok(),
         unlike,
+        revision: None,
     };
     let mut client = MastersClient::new(channel.clone());
     match tokio::time::timeout(patience, client.get_leader(request)).await {

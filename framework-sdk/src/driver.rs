@@ -28,6 +28,7 @@ use crate::executor_data::ExecutorData;
 use crate::extras::Extras;
 use crate::home::Home;
 use crate::plan::{Plan, SharedPlan};
+use crate::session::SuspectAgents;
 use crate::session::{Effect, Input, Session, Step};
 use crate::warning;
 use link::{Heard, Link};
@@ -72,6 +73,7 @@ pub struct Scheduler {
     home: Home,
     data: ExecutorData,
     plan: SharedPlan,
+    suspects: watch::Receiver<SuspectAgents>,
     master_domain: watch::Receiver<Option<FaultDomain>>,
     task: JoinHandle<()>,
 }
@@ -179,6 +181,7 @@ impl Scheduler {
             home,
             data: driver.session.executor_data(),
             plan: driver.session.plan.clone(),
+            suspects: driver.session.suspects.subscribe(),
             master_domain: driver.master_domain.subscribe(),
             task: tokio::spawn(driver.run()),
         })
@@ -241,6 +244,12 @@ impl Scheduler {
         self.plan.lock().clone()
     }
 
+    /// The agents with tasks of this framework that have stopped responding. Their tasks become
+    /// TASK_UNREACHABLE unless they return. No event announces a change.
+    pub fn suspect_agents(&self) -> SuspectAgents {
+        self.suspects.borrow().clone()
+    }
+
     /// Region and zone of the master, if it has any; known from [`Event::Subscribed`] on.
     pub fn master_domain(&self) -> Option<FaultDomain> {
         self.master_domain.borrow().clone()
@@ -293,6 +302,7 @@ impl Scheduler {
             home: _,
             data: _,
             plan: _,
+            suspects: _,
             master_domain: _,
         } = self;
         // The driver notices the closed queue, and flushes.

@@ -45,6 +45,9 @@ use connection::Link;
 pub const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Missed heartbeats after which a stream counts as dead: Mesos' five.
 pub const HEARTBEATS_MISSED_MAX: u32 = 5;
+/// The agents with tasks of this framework that have stopped responding, but are not unreachable yet.
+pub type SuspectAgents = std::sync::Arc<std::collections::BTreeSet<allotment_types::AgentId>>;
+
 /// The first pause between two rounds over all masters.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// The longest pause between two rounds.
@@ -133,6 +136,7 @@ pub struct Session {
     warning: Option<String>,
     data: ExecutorData,
     pub(crate) plan: SharedPlan,
+    pub(crate) suspects: tokio::sync::watch::Sender<SuspectAgents>,
     master_domain: Option<FaultDomain>,
     acknowledged: Acknowledged,
     launched: Launched,
@@ -173,6 +177,7 @@ impl Session {
             warning: None,
             data: ExecutorData::default(),
             plan: SharedPlan::default(),
+            suspects: tokio::sync::watch::Sender::default(),
             master_domain: None,
             acknowledged: Acknowledged::default(),
             launched: Launched::default(),

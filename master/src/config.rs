@@ -52,6 +52,8 @@ pub struct Config {
     /// How long an agent may be silent before it counts as unreachable (Mesos: 75 s). Also how
     /// long agents and frameworks have to come back after a restart of the master.
     pub agent_timeout: Duration,
+    /// Whether agents are given up quickly; see [`Config::detect_fast`].
+    pub failure_detection: FailureDetection,
     /// How long a framework may hold an offer before it is rescinded. Mesos has no limit unless
     /// told, and so lets one framework hoard the cluster.
     pub offer_timeout: Duration,
@@ -62,6 +64,17 @@ pub struct Config {
     /// How long a role may lack what it is guaranteed, while its tasks wait, before tasks of others
     /// that have more are ended for it; `None`: they never are.
     pub preempt_after: Option<Duration>,
+}
+
+/// How a master detects failed agents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureDetection {
+    /// The timeouts apply to every agent, however many fail.
+    Slow,
+    /// The timeouts are short, and are suspended while many agents are missing.
+    Fast,
+    /// [`Config::detect_fast`] if the cluster was created with this setting, and otherwise `Slow`.
+    OfCluster,
 }
 
 /// Why settings do not go together.
@@ -126,6 +139,7 @@ impl Default for Config {
             agent_ping_interval: Duration::from_secs(15),
             agent_ping_misses: 5,
             agent_timeout: Duration::from_secs(75),
+            failure_detection: FailureDetection::Slow,
             offer_timeout: Duration::from_secs(300),
             allocation_coalesce: Duration::from_millis(1),
             allocation_interval: Duration::from_secs(1),
@@ -135,6 +149,15 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Switches to fast failure detection: an agent is suspect after at most 4.5 s, loses its
+    /// session after 12 s and is unreachable after 15 s.
+    pub const fn detect_fast(&mut self) {
+        self.failure_detection = FailureDetection::Fast;
+        self.agent_ping_interval = Duration::from_millis(1500);
+        self.agent_ping_misses = 8;
+        self.agent_timeout = Duration::from_secs(15);
+    }
+
     /// Checks that the settings make sense together.
     ///
     /// # Errors

@@ -16,7 +16,7 @@ pub mod edge;
 pub mod replica;
 
 pub use allotment_allocator::modules;
-pub use config::{Config, ConfigError};
+pub use config::{Config, ConfigError, FailureDetection};
 pub use edge::{
     JoinError, Mount, RegistryError, RunError, Running, StartError, Visitor, restore, start,
     start_with, start_with_page,

@@ -117,6 +117,7 @@ async fn leader_of(masters_left: &[&Running]) -> String {
             for master in masters_left {
                 let mut client = masters(master).await;
                 let request = allot::GetLeaderRequest {
+                    revision: None,
                     wait_ms: Some(1000),
                     unlike: None,
                 };

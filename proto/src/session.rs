@@ -14,6 +14,9 @@ pub const SPREAD: &str = "allot-spread";
 /// Of every refusal by a master that does not lead: the `http://host:port` of the one that does.
 pub const LEADER: &str = "allot-leader";
 
+/// Begins the FAILED_PRECONDITION of a master that does not lead. The call had no effect.
+pub const NOT_LEADING: &str = "this master does not lead";
+
 /// Another process subscribed with the same framework id.
 pub const FAILED_OVER: &str = "Framework failed over";
 /// The framework was removed for good, and its id with it.

@@ -6,8 +6,9 @@
 
 use std::fs::File;
 use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use allotment_types::Timestamp;
@@ -25,7 +26,7 @@ use crate::clock;
 use crate::identity::{Identity, Kind};
 use crate::site;
 use crate::tickets::Tickets;
-use crate::verify::{Anybody, Servers, Trust};
+use crate::verify::{Anybody, Servers, Trust, fingerprint};
 
 /// Names the file for programs that know no flag.
 pub const VARIABLE: &str = "ALLOT_CREDENTIALS";
@@ -220,6 +221,10 @@ impl Material {
             .prefix(".credentials-")
             .tempfile_in(folder)?;
         unfinished.write_all(self.to_pem().as_bytes())?;
+        if let Ok(old) = std::fs::metadata(file) {
+            // Root may renew a component's file. Others cannot change the owner, and need not.
+            let _ = std::os::unix::fs::fchown(unfinished.as_file(), Some(old.uid()), None);
+        }
         unfinished.as_file().sync_all()?;
         unfinished.persist(file)?;
         File::open(folder)?.sync_all()
@@ -227,7 +232,7 @@ impl Material {
 }
 
 /// What connections are made with.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Loaded {
     material: Material,
     server: Option<Arc<ServerConfig>>,
@@ -305,6 +310,10 @@ pub struct Credentials {
     file: Option<Arc<PathBuf>>,
     /// Somebody renews them.
     are_kept: Arc<AtomicBool>,
+    /// The host names to request in a renewal.
+    hosts: Arc<RwLock<Vec<String>>>,
+    /// Counts installations, so that open connections notice one without taking the lock.
+    installations: Arc<AtomicU64>,
     tickets: Tickets,
 }
 
@@ -389,6 +398,7 @@ impl Credentials {
     pub fn install(&self, material: Material) -> Result<(), CredentialsError> {
         let loaded = Arc::new(Loaded::new(material, &self.tickets)?);
         *self.held.write().unwrap_or_else(PoisonError::into_inner) = Some(loaded);
+        self.installations.fetch_add(1, Ordering::Release);
         Ok(())
     }
 
@@ -406,6 +416,71 @@ impl Credentials {
             })?;
         }
         self.install(material)
+    }
+
+    /// Checks that a renewed certificate could be stored. Blocks.
+    ///
+    /// # Errors
+    /// The directory is read-only or its disk is full.
+    pub fn check_writable(&self) -> Result<(), CredentialsError> {
+        let Some(file) = self.file() else {
+            return Ok(());
+        };
+        let directory = file.parent().filter(|f| !f.as_os_str().is_empty());
+        let probe = tempfile::tempfile_in(directory.unwrap_or_else(|| Path::new(".")));
+        let written = probe.and_then(|mut probe| probe.write_all(&[0; 8192]));
+        written.map_err(|error| {
+            CredentialsError(format!(
+                "cannot replace {}: {error}; make its directory writable, or free space",
+                file.display()
+            ))
+        })
+    }
+
+    /// Replaces the list of masters, here and in the file. Blocks.
+    ///
+    /// # Errors
+    /// The file cannot be read or written. The list in memory is replaced even then.
+    pub fn set_masters(&self, masters: &[String]) -> Result<(), CredentialsError> {
+        let mut held = self.held.write().unwrap_or_else(PoisonError::into_inner);
+        if let Some(loaded) = &mut *held {
+            Arc::make_mut(loaded).material.masters = masters.to_vec();
+        }
+        drop(held);
+        let Some(file) = self.file() else {
+            return Ok(());
+        };
+        // Another process may have renewed the certificate in the file.
+        let mut stored = Material::read(file)?;
+        stored.masters = masters.to_vec();
+        let written = stored.write(file);
+        written
+            .map_err(|error| CredentialsError(format!("cannot write {}: {error}", file.display())))
+    }
+
+    /// Sets the host names that renewals request.
+    pub fn set_hosts(&self, hosts: Vec<String>) {
+        *self.hosts.write().unwrap_or_else(PoisonError::into_inner) = hosts;
+    }
+
+    /// The host names that renewals request.
+    pub fn hosts(&self) -> Vec<String> {
+        let hosts = self.hosts.read();
+        hosts.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether the certificate predates a rotation or retirement, given the fingerprints of the CAs
+    /// that the cluster trusts now.
+    pub fn are_outdated(&self, authorities: &[String]) -> bool {
+        self.held().is_some_and(|held| {
+            let own = held.material.roots.iter().filter_map(fingerprint);
+            let can_renew = !held.material.key.is_empty() && !authorities.is_empty();
+            can_renew && !own.eq(authorities.iter().cloned())
+        })
+    }
+
+    pub(crate) fn installations(&self) -> u64 {
+        self.installations.load(Ordering::Acquire)
     }
 
     fn held(&self) -> Option<Arc<Loaded>> {

@@ -66,6 +66,9 @@ pub struct Accepted {
     peer: Peer,
     /// Among those without a certificate.
     place: Option<Place>,
+    /// For a peer with a certificate: this server's credentials, and which installation of them the
+    /// certificate was last verified against.
+    verified: Option<(Credentials, u64)>,
 }
 
 #[derive(Debug)]
@@ -109,12 +112,14 @@ impl Incoming {
         let clear = move |stream| Accepted {
             stream: Either::Clear(stream),
             place: None,
+            verified: None,
             peer: Peer {
                 address,
                 is_encrypted: false,
                 certified: Certified::Nobody,
             },
         };
+        let verified = (self.credentials.clone(), self.credentials.installations());
         let Some((config, roots)) = self.credentials.server() else {
             return Some(clear(stream));
         };
@@ -138,6 +143,7 @@ impl Incoming {
                 };
                 Ok(Accepted {
                     stream: Either::Tls(Box::new(stream)),
+                    verified: matches!(certified, Certified::Somebody(_)).then_some(verified),
                     place: None,
                     peer: Peer {
                         address,
@@ -217,6 +223,31 @@ impl axum::serve::Listener for Incoming {
     }
 }
 
+impl Accepted {
+    /// Fails once the CA of the peer's certificate has been retired. A peer that has renewed since
+    /// it connected reconnects with its new certificate.
+    fn check_authority(&mut self) -> io::Result<()> {
+        let (Some((credentials, checked)), Either::Tls(stream)) =
+            (&mut self.verified, &self.stream)
+        else {
+            return Ok(());
+        };
+        let current = credentials.installations();
+        if *checked == current {
+            return Ok(());
+        }
+        if let (Some(chain), Some((_, roots))) =
+            (stream.get_ref().1.peer_certificates(), credentials.server())
+            && identify(chain, &roots, clock::now()) == Err(Worthless::Foreign)
+        {
+            let reason = "the CA of the peer's certificate was retired";
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason));
+        }
+        *checked = current;
+        Ok(())
+    }
+}
+
 impl Connected for Accepted {
     type ConnectInfo = Peer;
 
@@ -237,7 +268,9 @@ impl AsyncRead for Accepted {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match &mut self.get_mut().stream {
+        let this = self.get_mut();
+        this.check_authority()?;
+        match &mut this.stream {
             Either::Clear(stream) => Pin::new(stream).poll_read(context, into),
             Either::Tls(stream) => Pin::new(stream).poll_read(context, into),
         }

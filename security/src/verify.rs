@@ -48,8 +48,8 @@ pub enum Worthless {
     },
     /// Nobody vouches for it.
     #[error(
-        "the certificate is not of this cluster's authority; join the cluster with a token of its \
-         own, or name the right masters"
+        "the certificate is not of this cluster's authority, or its CA was retired; check the \
+         masters' addresses, or get a new token and use it with `allot login` or --join"
     )]
     Foreign,
     /// Somebody vouches for it, but it is for something else.

@@ -104,6 +104,7 @@ fn message(message: &allot::AgentMessage) -> String {
         Some(agent_message::Message::Usage(_)) => "usage".to_owned(),
         Some(agent_message::Message::Unregister(_)) => "unregister".to_owned(),
         Some(agent_message::Message::RevocableEstimate(_)) => "revocable estimate".to_owned(),
+        Some(agent_message::Message::Host(_)) => "host report".to_owned(),
         Some(agent_message::Message::ExecutorEnded(ended)) => {
             format!("executor {} ended", ended.executor_id.value)
         }

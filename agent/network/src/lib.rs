@@ -32,6 +32,7 @@ mod store;
 pub mod subnet;
 mod table;
 
+pub use kernel::firewall_advice;
 pub use networks::Networks;
 pub use request::{Attached, Dns, Network, PortMapping, Protocol, Request, Settings};
 pub use subnet::Subnet;

@@ -10,6 +10,7 @@
 //!   files and addresses; [`docker`]: Docker's words for all of that.
 //! - [`exec`]: further programs beside a task; [`nested`]: those that nobody listens to.
 //! - `gpus`: which of its GPUs a task has. `garbage`: how long sandboxes are kept.
+//! - [`disk_pressure`]: when the disk is too full for new tasks.
 //! - [`sandbox`]: names of containers, and where their files lie.
 //! - [`launch`]: from a task as the wire describes it to a container, or to a refusal.
 //! - [`logs`]: how large its output may grow.
@@ -26,6 +27,7 @@
 pub mod check;
 pub mod checkpoint;
 pub mod confinement;
+pub mod disk_pressure;
 mod dispatch;
 pub mod docker;
 pub mod exec;

@@ -38,6 +38,8 @@ impl Core {
                 })
                 .collect(),
             attempt: Some(self.session.attempt(session)),
+            // The edge measures the machine.
+            host: None,
         };
         send(
             step,

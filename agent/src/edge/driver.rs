@@ -9,8 +9,9 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use allotment_proto::allot::HostReport;
 use allotment_types::{AgentId, Effects, FrameworkId, TaskId};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
 use super::checkpoint::Log;
@@ -51,6 +52,7 @@ pub(super) struct Driver {
     pub(super) garbage: mpsc::UnboundedSender<String>,
     pub(super) link: Option<Link>,
     pub(super) fence: Fence,
+    pub(super) host: watch::Receiver<HostReport>,
     pub(super) waiting: BTreeMap<(FrameworkId, TaskId), Vec<oneshot::Sender<()>>>,
     /// Who waits for nested containers.
     pub(super) watchers: Vec<Watcher>,
@@ -183,6 +185,7 @@ impl Driver {
                         session,
                         url.clone(),
                         self.fence.clone(),
+                        self.host.clone(),
                         self.inputs.clone(),
                     ));
                 }

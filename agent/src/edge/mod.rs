@@ -6,7 +6,7 @@
 //! - `exec`: programs beside tasks; `attach`: tasks' own terminals; `nested`: containers in
 //!   containers; `probe`: checks of tasks.
 //! - `images`: what an agent has of them. `sampler`: CPU and memory samples for accounting.
-//! - `cpu_sampler`: measures containers for oversubscription.
+//! - `cpu_sampler`: measures containers for oversubscription. `host_sampler`: measures the disk.
 //! - `executors`: connections of custom executors; `executor_grpc`: how they come over gRPC.
 //! - `guard`: who may use the port. `http`: the port, with `files`, `follow`, `usage` and `mesos`, the APIs that Mesos' clients know.
 //! - `store`: the work folder. `checkpoint`: what is written down there. `detect`: the machine.
@@ -23,6 +23,7 @@ mod files;
 mod follow;
 mod guard;
 mod held;
+mod host_sampler;
 mod http;
 mod images;
 mod master;
@@ -254,6 +255,13 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
         // Ends with the task; accept errors are retried inside.
         let _ = incoming.serve_until_dropped(router).await;
     });
+    let host = host_sampler::Sampler {
+        work_dir: work_dir.clone(),
+        min_free_disk: config.min_free_disk,
+        credentials: config.credentials.clone(),
+        isolators: isolators.clone(),
+    };
+    let host = host.start().await;
     let fence = leader::Fence::new(home::Home::read(&work_dir), config.credentials);
     let driver = driver::Driver {
         core,
@@ -266,6 +274,7 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
         garbage,
         link: None,
         fence,
+        host,
         waiting: BTreeMap::new(),
         watchers: Vec::new(),
         held: held::Held::default(),

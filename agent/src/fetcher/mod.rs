@@ -18,8 +18,8 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
 
 use allotment_images::Web;
 use http_body_util::BodyExt;
@@ -62,8 +62,9 @@ impl Default for FetcherSettings {
     }
 }
 
-/// Made when it is first needed.
-type Made = OnceLock<Result<Downloader, String>>;
+/// Made when it is first needed, and again when the file of authorities has changed, as the agent's
+/// credentials do in a CA rotation. The time is that file's.
+type Made = Mutex<Option<(Option<SystemTime>, Downloader)>>;
 
 /// Brings files into sandboxes.
 #[derive(Debug, Clone)]
@@ -166,7 +167,7 @@ impl Fetcher {
             .await
     }
 
-    fn downloader(&self) -> Result<&Downloader, String> {
+    fn downloader(&self) -> Result<Downloader, String> {
         made(&self.downloader, &self.settings)
     }
 
@@ -228,13 +229,17 @@ fn web_over(client: Arc<Made>, settings: FetcherSettings) -> Web {
     })
 }
 
-fn made<'a>(client: &'a Made, settings: &FetcherSettings) -> Result<&'a Downloader, String> {
-    let made = client.get_or_init(|| {
-        let proxies = settings.proxies.clone();
-        let proxies = proxies.unwrap_or_else(Proxies::from_environment);
-        Downloader::new(settings.authorities.as_deref(), proxies)
-    });
-    made.as_ref().map_err(String::clone)
+fn made(client: &Made, settings: &FetcherSettings) -> Result<Downloader, String> {
+    let file = settings.authorities.as_deref();
+    let modified = file.and_then(|file| file.metadata().ok()?.modified().ok());
+    let mut made = client.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((_, downloader)) = made.as_ref().filter(|(at, _)| *at == modified) {
+        return Ok(downloader.clone());
+    }
+    let proxies = settings.proxies.clone();
+    let downloader = Downloader::new(file, proxies.unwrap_or_else(Proxies::from_environment))?;
+    *made = Some((modified, downloader.clone()));
+    Ok(downloader)
 }
 
 /// The path that a URI without `http` names.

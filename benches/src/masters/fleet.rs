@@ -220,6 +220,7 @@ impl Agent {
             tasks: Vec::new(),
             frameworks: self.frameworks.values().cloned().collect(),
             executors: Vec::new(),
+            host: None,
             attempt: Some(allot::Attempt {
                 process: self.number,
                 number: self.n_sessions,

@@ -120,6 +120,7 @@ impl Line {
     async fn ask(&self, url: &str, wait_ms: u32) -> Option<Asked> {
         let connection = self.open(url).await?;
         let request = allot::GetLeaderRequest {
+            revision: None,
             wait_ms: Some(wait_ms),
             unlike: None,
         };

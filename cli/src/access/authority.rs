@@ -5,14 +5,14 @@ use std::process::ExitCode;
 
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{
-    AuthorityView, CertifyAuthority, RequestCertificate, RotateAuthority,
+    AuthorityView, CertifyAuthority, HolderView, RequestCertificate, RotateAuthority,
 };
 use allotment_security::site::certificates;
 
 use super::{change, change_and_tell, hand_over, list};
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::output::{self, Cell, Row};
+use crate::output::{self, Cell, Row, Tone};
 
 /// Arguments of `allot ca`.
 #[derive(Debug, clap::Args)]
@@ -23,21 +23,32 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Show the authorities that are trusted
+    /// List the trusted CAs
     Show,
-    /// Sign with a new authority from now on; the old one stays trusted until it is retired
+    /// Create a new CA; components renew their certificates, and the old CA stays trusted
     Rotate,
-    /// Print a request with which an authority of your own can vouch for the one that signs
+    /// List the holders of certificates of an old CA, and the components that are locked out
+    Holders,
+    /// Print a certificate signing request, for your site's CA to sign the cluster's CA
     Request,
-    /// Show everybody that it did: who trusts yours then trusts the cluster's certificates
+    /// Install the certificate that your site's CA issued for the cluster's CA
     Certify {
-        /// File with the certificate that it made of the request, and those that lead on from it, in PEM
+        /// PEM file with the certificate, followed by any intermediates
         file: PathBuf,
     },
-    /// Trust an authority no more that signs nothing
+    /// Stop trusting the old CA after a rotation
+    #[command(after_help = "Example:\n  allot ca rotate && allot ca holders && allot ca retire")]
     Retire {
-        /// Its id [default: the oldest]
+        /// The CA's id [default: the oldest]
         id: Option<String>,
+        /// Lock out the holders of its certificates instead of failing
+        #[arg(long)]
+        force: bool,
+    },
+    /// Stop reporting a locked-out agent or framework that will not return
+    Forget {
+        /// Its name in `allot ca holders`
+        name: String,
     },
 }
 
@@ -60,7 +71,12 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             let chain = chain.into_iter().map(Into::into).collect();
             change_and_tell(ctx, Change::Certify(CertifyAuthority { chain })).await
         }
-        Command::Retire { id } => {
+        Command::Holders => {
+            output::rows(ctx.output, &list(ctx).await?.holders)?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Forget { name } => change_and_tell(ctx, Change::ForgetHolder(name)).await,
+        Command::Retire { id, force } => {
             let id = match id {
                 Some(id) => id,
                 None => {
@@ -75,7 +91,12 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
                     oldest.ok_or_else(nothing)?.id
                 }
             };
-            change_and_tell(ctx, Change::Retire(id)).await
+            let retire = if force {
+                Change::ForceRetire
+            } else {
+                Change::Retire
+            };
+            change_and_tell(ctx, retire(id)).await
         }
     }
 }
@@ -89,6 +110,24 @@ impl Row for AuthorityView {
             if self.signs { "yes" } else { "-" }.into(),
             output::clock(self.made_at).into(),
             self.fingerprint.as_str().into(),
+        ]
+    }
+}
+
+impl Row for HolderView {
+    const COLUMNS: &'static [&'static str] = &["KIND", "NAME", "MACHINE", "CA", "STATE"];
+
+    fn cells(&self) -> Vec<Cell> {
+        vec![
+            self.kind.as_str().into(),
+            self.name.as_str().into(),
+            self.machine.as_deref().unwrap_or("-").into(),
+            self.authority.as_deref().unwrap_or("unknown").into(),
+            if self.locked_out {
+                Cell::new("locked out", Tone::Bad)
+            } else {
+                Cell::new("not renewed", Tone::Busy)
+            },
         ]
     }
 }

@@ -78,7 +78,7 @@ fn as_app(status: &Value, deployments: &[Value]) -> Value {
     let spec = &status["spec"];
     let count = |word: &str| {
         each(status, "instances")
-            .filter(|i| i["status"] == word)
+            .filter(|i| i["status"] == word && i["suspect"] != true)
             .count()
     };
     let sum = |name: &str| {
@@ -107,7 +107,7 @@ fn as_app(status: &Value, deployments: &[Value]) -> Value {
             })
         })
     });
-    json!({
+    let mut app = json!({
         "id": spec["id"],
         "pod": spec,
         "instances": spec["scaling"]["instances"],
@@ -122,5 +122,12 @@ fn as_app(status: &Value, deployments: &[Value]) -> Value {
         "tasksUnhealthy": count("DEGRADED"),
         "deployments": own.map(|d| json!({ "id": d["id"] })).collect::<Value>(),
         "tasks": tasks.collect::<Value>(),
-    })
+    });
+    let n_suspect = each(status, "instances")
+        .filter(|i| i["suspect"] == true)
+        .count();
+    if n_suspect > 0 {
+        app["tasksSuspect"] = json!(n_suspect);
+    }
+    app
 }

@@ -47,6 +47,9 @@ impl App {
     }
 
     pub(super) fn state(&self) -> Cell {
+        if self.rest.contains_key("tasksSuspect") {
+            return Cell::new("suspect", Tone::Bad);
+        }
         if !self.deployments.is_empty() {
             let waits = self.tasks_staged + self.tasks_running < self.instances;
             let word = if waits { "waiting" } else { "deploying" };

@@ -4,9 +4,14 @@ use allotment_proto::allot::{MasterStatus, MasterView};
 
 /// What to print, and whether all is well.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Verdict {
-    pub(super) lines: Vec<String>,
-    pub(super) healthy: bool,
+pub(crate) struct Verdict {
+    pub(crate) lines: Vec<String>,
+    pub(crate) healthy: bool,
+    pub(crate) has_quorum: bool,
+    /// Every master responds and follows the leader.
+    pub(crate) is_whole: bool,
+    /// How many agents and frameworks have a certificate of a retired CA.
+    pub(crate) locked_out: u32,
 }
 
 fn many(n: usize, what: &str) -> String {
@@ -41,7 +46,7 @@ fn stranger(first: &MasterStatus, master: &MasterView, status: &MasterStatus) ->
 }
 
 /// From one master that answered, and what each of its members answered.
-pub(super) fn verdict(
+pub(crate) fn verdict(
     first: &MasterStatus,
     answers: &[(MasterView, Result<MasterStatus, String>)],
 ) -> Verdict {
@@ -90,11 +95,25 @@ pub(super) fn verdict(
         lines.push(format!("  {} ({}): {how}", master.address, master.role));
     }
     let all_well = answers.iter().all(is_well);
+    let leading = answers
+        .iter()
+        .find(|(master, _)| leader.is_some_and(|l| l.id == master.id));
+    let leading = leading.and_then(|(_, answer)| answer.as_ref().ok());
+    let locked_out = leading.unwrap_or(latest).locked_out();
     let standing = if leader.is_none() || well < needed {
         format!(
             "The cluster stands still: {needed} of {} must agree and {well} do. Bring masters back \
              or repair the network between them.",
             many(voters.len(), "voter")
+        )
+    } else if locked_out > 0 {
+        format!(
+            "Not healthy: {} locked out by a retired CA. `allot ca holders` lists them; restart \
+             each with --join and a token from `allot token add KIND NAME`.",
+            match locked_out {
+                1 => "1 agent or framework is".to_owned(),
+                n => format!("{n} agents or frameworks are"),
+            }
         )
     } else if voters.len() == 1 {
         "Healthy, but nothing may fail: there is one voter. Two more make it bear one failure."
@@ -119,7 +138,10 @@ pub(super) fn verdict(
     lines.push(standing);
     Verdict {
         lines,
-        healthy: all_well && well >= needed,
+        healthy: all_well && well >= needed && locked_out == 0,
+        has_quorum: leader.is_some() && well >= needed,
+        is_whole: all_well,
+        locked_out,
     }
 }
 

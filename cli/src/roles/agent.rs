@@ -68,6 +68,10 @@ pub(crate) struct Args {
     /// [default: 0.1]
     #[arg(long, value_name = "PART", value_parser = part)]
     gc_disk_headroom: Option<f64>,
+    /// Pause offers while the work directory's disk has less free space, such as 2GB; 0 never
+    /// pauses [default: 64 MiB, or 2% of a smaller disk]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    min_free_disk: Option<u64>,
     #[command(flatten)]
     fetching: Fetching,
     #[command(flatten)]
@@ -280,7 +284,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     let work_dir = args.work_dir.map_or_else(|| state_folder("agent"), Ok)?;
     let names = [args.advertise.as_deref(), args.hostname.as_deref()];
     let hosts = hosts(&names, args.ip);
-    let joined = args.joining.join(ctx, &work_dir, hosts).await?;
+    let joined = args.joining.join_as_agent(ctx, &work_dir, hosts).await?;
     let mut config = Config {
         listen: SocketAddr::new(args.ip, args.port),
         hostname: args.hostname,
@@ -296,6 +300,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         switch_user: !args.no_switch_user,
         tasks_outlive_agent: !args.tasks_end_with_agent,
         log_size_max: args.log_size_max,
+        min_free_disk: args.min_free_disk,
         ..Config::default()
     };
     set(&mut config.gc_delay, args.gc_delay);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_master::Config;
+use allotment_master::{Config, FailureDetection};
 use allotment_security::{Credentials, Invitation};
 use allotment_types::FaultDomain;
 
@@ -75,10 +75,15 @@ struct Serve {
     /// How long the other masters wait for a silent leader, at least
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     election_timeout: Option<Duration>,
-    /// How long an agent may be silent before it counts as unreachable
+    /// Choose how quickly failed agents are given up [default: fast on clusters that this version
+    /// created; slow on older ones, and with --agent-timeout or --agent-ping-interval]
+    #[arg(long, value_enum, value_name = "MODE")]
+    failure_detection: Option<Detection>,
+    /// Mark an agent unreachable after this long without a response [default: 15s with fast
+    /// failure detection, 75s with slow]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     agent_timeout: Option<Duration>,
-    /// How often agents are pinged
+    /// Ping agents this often [default: 1.5s with fast failure detection, 15s with slow]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     agent_ping_interval: Option<Duration>,
     /// How long a framework may hold an offer
@@ -92,6 +97,14 @@ struct Serve {
     allocator: allocator::Flags,
     #[command(flatten)]
     common: Common,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Detection {
+    /// Use short timeouts, and suspend them while many agents are missing
+    Fast,
+    /// Use the timeouts of Apache Mesos
+    Slow,
 }
 
 /// Runs the role, or a command about masters.
@@ -149,6 +162,12 @@ async fn serve_master(ctx: &Context, args: Serve) -> anyhow::Result<ExitCode> {
         data_dir: args.data.map_or_else(|| state_folder("master"), Ok)?,
         ..Config::default()
     };
+    let has_timeouts = args.agent_timeout.or(args.agent_ping_interval).is_some();
+    match args.failure_detection {
+        Some(Detection::Fast) => config.detect_fast(),
+        None if !has_timeouts => config.failure_detection = FailureDetection::OfCluster,
+        Some(Detection::Slow) | None => {}
+    }
     set(&mut config.election_timeout, args.election_timeout);
     set(&mut config.agent_timeout, args.agent_timeout);
     set(&mut config.agent_ping_interval, args.agent_ping_interval);

@@ -1,5 +1,7 @@
 //! What a master says: wire messages to [`Event`]s.
 
+use std::sync::Arc;
+
 use std::time::Duration;
 
 use allotment_proto::mesos::TaskState;
@@ -43,6 +45,7 @@ impl Session {
                     let mut fresh = crate::Plan::default();
                     fresh.is_supported = event.plan.is_some();
                     *self.plan.lock() = fresh;
+                    self.suspects.send_replace(Arc::default());
                     self.on_plan(event.plan, out);
                 }
             }
@@ -89,7 +92,15 @@ impl Session {
                 Some(rejected) => self.on_rejected(now, &rejected, out),
                 None => out.push(no_body(kind)),
             },
-            Type::Heartbeat => {}
+            Type::Heartbeat => {
+                if let Some(suspects) = event.suspect_agents {
+                    let ids = suspects
+                        .agent_ids
+                        .iter()
+                        .filter_map(|id| id.try_into().ok());
+                    self.suspects.send_replace(Arc::new(ids.collect()));
+                }
+            }
             Type::InverseOffers => match event.inverse_offers {
                 Some(asked) => self.on_inverse_offers(&asked.inverse_offers, out),
                 None => out.push(no_body(kind)),

@@ -146,12 +146,13 @@ impl Access {
                 // Their fingerprint is the old one's.
                 let n_tokens = std::mem::take(&mut self.table.tokens).len();
                 Ok(Done::new(format!(
-                    "authority {id} signs from now on, and both are trusted; {n_tokens} tokens of the \
-                     old one are worth nothing. Certificates change as they are renewed, within 45 \
-                     days or when a process starts anew; then `allot ca retire` ends the old one"
+                    "CA {id} signs from now on, and {n_tokens} join tokens were revoked. Running \
+                     components renew their certificates now, and users with their next command; \
+                     when `allot ca holders` lists nobody, run `allot ca retire`"
                 )))
             }
-            Change::Retire(id) => self.retire(&id),
+            Change::Retire(id) | Change::ForceRetire(id) => self.retire(&id),
+            Change::ForgetHolder(name) => self.forget_holder(&name).map(Done::new),
             // It changes nothing: whoever has the key answers.
             Change::RequestCertificate(_) => Err("no request was made".to_owned()),
             Change::Certify(certify) => {
@@ -160,7 +161,7 @@ impl Access {
                 Ok(Done::new(
                     "whoever trusts the authority that vouches for this cluster's trusts its \
                      certificates, too: those of the masters in a minute, others as they are renewed, \
-                     within 45 days or when a process starts anew",
+                     within 45 days",
                 ))
             }
             Change::TrustIssuer(trust) => self.trust(trust),

@@ -2,6 +2,7 @@
 //!
 //! - this file: who somebody is, by what he shows. [`change`]: what operators change.
 //! - [`jwt`]: tokens of OpenID providers.
+//! - [`rotation`]: the holders of certificates of an old CA.
 //!
 //! Pure: random numbers, the time and whether a password is right come from outside. The table is
 //! one value of the store, in a namespace that frameworks cannot reach, so that masters of earlier
@@ -9,6 +10,7 @@
 
 pub mod change;
 pub mod jwt;
+pub mod rotation;
 
 use std::collections::BTreeSet;
 

@@ -14,6 +14,7 @@ const NOW: Timestamp = Timestamp::from_secs(1_800_000_000);
 fn secured() -> Access {
     Access::begin(
         AuthorityRecord {
+            tracked: None,
             id: "a1".to_owned(),
             ..AuthorityRecord::default()
         },

@@ -49,6 +49,8 @@ impl Core {
             // agents/executors.rs
             Said::ExecutorEnded(ended) => self.on_executor_ended(agent, &ended),
             Said::ExecutorMessage(message) => self.on_executor_message(agent, message),
+            // agents/host.rs
+            Said::Host(report) => self.on_host_report(agent, report),
             // agents/revocable.rs
             Said::RevocableEstimate(estimate) => self.on_revocable_estimate(agent, estimate),
             // agents/liveness.rs
@@ -218,6 +220,8 @@ impl Core {
             Timer::Ping(conn) => self.on_ping_due(conn),
             Timer::AgentSilent(id) => self.on_agent_silent(&id),
             Timer::AgentForgotten(id) => self.on_agent_forgotten(&id),
+            // agents/detection.rs
+            Timer::ReviewAgents => self.on_review_agents(),
             // agents/answers.rs
             Timer::Answer(conn, at) => self.on_answer_due(conn, at),
             // accounting/

@@ -36,6 +36,8 @@ use allotment_proto::mesos;
 use allotment_types::{AgentId, Effects, FrameworkId, Timestamp};
 
 use agents::agent::{Agent, AgentState};
+pub use agents::detection::Detection;
+use agents::detection::Detector;
 use agents::gone::Gone;
 use agents::liveness;
 use agents::register::Session;
@@ -78,6 +80,8 @@ pub struct CoreConfig {
     pub agent_ping_misses: u32,
     /// How long an agent may be silent.
     pub agent_timeout: Duration,
+    /// How suspect agents are handled.
+    pub detection: Detection,
     /// How long an offer stands.
     pub offer_timeout: Duration,
     /// The least time between two rounds.
@@ -112,6 +116,7 @@ pub struct Core {
     agent_conns: BTreeMap<ConnId, Option<Session>>,
     /// Agents that operators removed.
     gone: Gone,
+    detector: Detector,
     offers: Offers,
     inverse: InverseOffers,
     demand: Demand,
@@ -151,6 +156,7 @@ impl Core {
             agents: BTreeMap::new(),
             agent_conns: BTreeMap::new(),
             gone: Gone::default(),
+            detector: Detector::default(),
             inverse: InverseOffers::default(),
 
             shares: Shares::from_registry(&registry),
@@ -211,7 +217,7 @@ impl Core {
         let since = record.disconnected_since.map_or(now, Timestamp::from_nanos);
         let since = since.min(now);
         // The time that the master itself was away is not held against the framework.
-        let until = (since + checked.failover_timeout).max(now + self.config.agent_timeout);
+        let until = (since + checked.failover_timeout).max(now + self.return_timeout());
         let state = FrameworkState::Recovered { since, until };
         let mut framework = Framework::new(id.clone(), record.info, checked, state);
         framework.registered = true;
@@ -227,7 +233,7 @@ impl Core {
             Some(since) => {
                 let since = Timestamp::from_nanos(since).min(now);
                 // Frameworks may still tell what they want of its tasks.
-                let forgotten = (since + liveness::EMPTY_KEPT).max(now + self.config.agent_timeout);
+                let forgotten = (since + liveness::EMPTY_KEPT).max(now + self.return_timeout());
                 self.timers
                     .set(forgotten, Timer::AgentForgotten(id.clone()));
                 AgentState::Unreachable { since }
@@ -235,6 +241,7 @@ impl Core {
             None => {
                 let until = now + self.config.agent_timeout;
                 self.timers.set(until, Timer::AgentSilent(id.clone()));
+                self.review_agents_soon();
                 AgentState::Recovering { since: now, until }
             }
         };

@@ -27,6 +27,8 @@ pub(super) enum Timer {
     UsageCommit,
     /// A silent agent had its time.
     AgentSilent(AgentId),
+    /// Missing agents are reviewed.
+    ReviewAgents,
     /// An unreachable agent is given up.
     AgentForgotten(AgentId),
     /// An agent's planned absence is over.

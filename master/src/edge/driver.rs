@@ -20,6 +20,7 @@ use super::outbox::{Outbox, Overflow};
 use super::pace::Pace;
 use super::replica::{Lease, News, ToReplica};
 use super::store::{StoreNews, Watcher, Watchers};
+use crate::config::FailureDetection;
 use crate::core::registry::Record;
 use crate::core::{ConnId, Core, CoreConfig, Effect, Input, Refusal, Reply, Request, RequestId};
 use crate::replica::leadership::{Leadership, Proposal};
@@ -74,6 +75,7 @@ pub(super) struct Driver {
     clock: Clock,
     /// What a core is made of, for each leadership anew.
     config: CoreConfig,
+    detection: FailureDetection,
     make: Make,
     leadership: Option<Leadership>,
     lease: Lease,
@@ -99,7 +101,7 @@ enum Woken {
 impl Driver {
     pub(super) fn new(
         clock: Clock,
-        config: CoreConfig,
+        (config, detection): (CoreConfig, FailureDetection),
         make: Make,
         lease: Lease,
         replica: mpsc::Sender<ToReplica>,
@@ -107,6 +109,7 @@ impl Driver {
         Self {
             clock,
             config,
+            detection,
             make,
             leadership: None,
             lease,
@@ -252,6 +255,7 @@ impl Driver {
                 let mut config = self.config.clone();
                 // Ids of this leadership begin with it and are never given again.
                 config.info.id = uuid::Uuid::new_v4().to_string();
+                super::defaults::apply(&mut config, self.detection, &registry);
                 let core = Core::new(config, time.0, *registry, (self.make)());
                 self.pace = Pace::default();
                 self.leadership = Some(Leadership::new(core, term, epoch, time));

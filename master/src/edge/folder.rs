@@ -10,6 +10,7 @@ use allotment_raft::store::{DiskFolder, First, Recovered, Store, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::earlier;
+use crate::core::registry::Registry;
 use crate::replica::entry;
 
 const IDENTITY_FILE: &str = "member.json";
@@ -237,12 +238,17 @@ impl Folder {
         Ok(identity)
     }
 
-    /// Becomes the first member of a new cluster, with the registry that an earlier version left.
-    pub(super) fn begin_alone(&self, address: &str) -> Result<Home, RegistryError> {
+    /// Becomes the first member of a new cluster, with the registry that an earlier version left,
+    /// or else with `first`.
+    pub(super) fn begin_alone(
+        &self,
+        address: &str,
+        first: Registry,
+    ) -> Result<Home, RegistryError> {
         let old = earlier::find(&self.path)?;
         let registry = match &old {
             Some(file) => earlier::read(file)?,
-            None => crate::core::registry::Registry::default(),
+            None => first,
         };
         let state = entry::encode_registry(registry, allotment_types::Timestamp::ZERO);
         let home = self.begin_with(address, state, Vec::new())?;
@@ -426,7 +432,10 @@ mod tests {
         let folder = Folder::lock(dir.path()).unwrap();
         assert!(folder.open().unwrap().is_none());
         assert_eq!(folder.secret(None).unwrap(), None);
-        let made = folder.begin_alone("a:1").unwrap().identity;
+        let made = folder
+            .begin_alone("a:1", Registry::default())
+            .unwrap()
+            .identity;
         let secret = folder.make_secret(None).unwrap();
         assert!(matches!(
             Folder::lock(dir.path()),

@@ -26,6 +26,7 @@ use super::access::gate::Call;
 use super::access::streams::{checked, shut_out};
 use super::access::{Published, Security};
 use super::driver::Event;
+use super::handover::Handover;
 use super::masters::{MastersService, decided, not_leading, text};
 use super::outbox::{Bound, Outgoing, outbox};
 use super::replica::{Credentials, RETURNS_PER_SEC, View};
@@ -40,6 +41,7 @@ pub(super) struct CoreService {
     address: Arc<str>,
     cluster: Arc<str>,
     departures: Arc<Departures>,
+    pub(super) handover: Handover,
     pub(super) table: watch::Receiver<Arc<Published>>,
 }
 
@@ -87,6 +89,7 @@ impl CoreService {
             address: credentials.address.as_str().into(),
             cluster: credentials.cluster_id.as_str().into(),
             departures: Arc::default(),
+            handover: Handover::default(),
             table: security.table.clone(),
         }
     }
@@ -174,10 +177,13 @@ impl CoreService {
 
     pub(super) async fn ask(&self, request: Request) -> Result<Reply, Status> {
         self.open()?;
+        let _admitted = self.handover.admit().ok_or_else(|| not_leading(None))?;
         let (answer, answered) = oneshot::channel();
         let event = Event::Ask(request, answer);
         self.events.send(event).await.map_err(|_| stopping())?;
-        let reply = answered.await.map_err(|_| stopping())?;
+        let reply = answered.await.map_err(|_| {
+            Status::unavailable("the master lost leadership before it responded; connect again")
+        })?;
         reply.map_err(refused)
     }
 

@@ -4,15 +4,19 @@
 //! says looked at (after Nomad's CVE-2021-37218, where any certificate would do). In a
 //! secured cluster it never travels in the clear.
 
+use std::path::Path;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_proto::allot::masters_server::{Masters, MastersServer};
-use allotment_proto::session::LEADER;
+use allotment_proto::session::{LEADER, NOT_LEADING};
 use allotment_proto::{MESSAGE_LEN_MAX, VERSION, allot};
 use allotment_raft::member::Role;
 use allotment_raft::members::MemberInfo;
 use allotment_raft::{Change, ChangeError, Input};
+use allotment_security::authority::hex;
+use allotment_security::{Object, Right, sealed};
 use bytes::Bytes;
 use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -20,8 +24,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::access::gate::Call;
 use super::claims::Claims;
 use super::folder::new_id;
+use super::handover::Handover;
 use super::replica::frames;
 use super::replica::frames::Pieces;
 use super::replica::{
@@ -30,6 +36,8 @@ use super::replica::{
 
 /// The longest that a search for the leader may wait here.
 const WAIT_MAX: Duration = Duration::from_secs(10);
+/// The longest that a client may wait here for the masters or the CAs to change.
+const HOLD_MAX: Duration = Duration::from_secs(60);
 /// How long a change of the members may take before whoever asked is told that it may still come.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Raft's answers that may await a master; more are lost, as in a network.
@@ -43,6 +51,8 @@ pub(super) struct MastersService {
     handle: Handle,
     credentials: Credentials,
     claims: Claims,
+    handover: Handover,
+    data_dir: Arc<Path>,
 }
 
 /// Waits until the master at `me` leads, or another than `unlike` (`host:port`, with or without
@@ -72,12 +82,11 @@ fn stopping() -> Status {
 /// What a master that does not lead answers; nothing was done.
 pub(super) fn not_leading(leader: Option<&str>) -> Status {
     let Some(leader) = leader else {
-        return Status::failed_precondition(
-            "this master does not lead, and no leader is known right now; try again in a moment",
-        );
+        return Status::failed_precondition(format!(
+            "{NOT_LEADING}, and no leader is known right now; try again in a moment"
+        ));
     };
-    let mut status =
-        Status::failed_precondition(format!("this master does not lead; the leader is {leader}"));
+    let mut status = Status::failed_precondition(format!("{NOT_LEADING}; the leader is {leader}"));
     if let Ok(url) = format!("http://{leader}").parse() {
         status.metadata_mut().insert(LEADER, url);
     }
@@ -105,16 +114,66 @@ pub(super) fn number(metadata: &MetadataMap, name: &str) -> u64 {
 }
 
 impl MastersService {
-    pub(super) fn new(handle: Handle, credentials: Credentials) -> Self {
+    pub(super) fn new(
+        handle: Handle,
+        credentials: Credentials,
+        handover: Handover,
+        data_dir: &Path,
+    ) -> Self {
         Self {
             handle,
             credentials,
             claims: Claims::default(),
+            handover,
+            data_dir: data_dir.into(),
         }
     }
 
     pub(super) fn server(self) -> MastersServer<Self> {
         MastersServer::new(self).max_decoding_message_size(MESSAGE_LEN_MAX)
+    }
+
+    /// The masters in a fixed order, the fingerprints of the CAs, and a digest of both.
+    fn membership(&self) -> (Vec<String>, Vec<String>, String) {
+        let mut masters = self.handle.view.borrow().masters.clone();
+        masters.sort_unstable();
+        masters.dedup();
+        let published = Arc::clone(&self.handle.table.borrow());
+        let authorities = published.fingerprints.clone();
+        let digest = sealed::hash(&[masters.join(","), authorities.join(",")].join(" "));
+        (
+            masters,
+            authorities,
+            hex(digest.get(..8).unwrap_or_default()),
+        )
+    }
+
+    /// Returns when the revision differs from `known`, or this master stops leading.
+    async fn revised(&self, known: &str) {
+        let (mut view, mut table) = (self.handle.view.clone(), self.handle.table.clone());
+        loop {
+            table.mark_unchanged();
+            let leads = view.borrow_and_update().leading;
+            if !leads || self.membership().2 != known {
+                return;
+            }
+            let changed = tokio::select! {
+                changed = view.changed() => changed,
+                changed = table.changed() => changed,
+                () = self.handover.begun() => return,
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// This master's disk and certificate.
+    async fn host_report(&self) -> Option<allot::HostReport> {
+        let data_dir = Arc::clone(&self.data_dir);
+        let credentials = self.credentials.line.certificates.clone();
+        let measure = move || allotment_client::host::report(&data_dir, &credentials);
+        tokio::task::spawn_blocking(measure).await.ok()
     }
 
     /// Only masters that know the secret come past here.
@@ -255,22 +314,50 @@ impl Masters for MastersService {
         let wait = Duration::from_millis(request.wait_ms.unwrap_or_default().into());
         let unlike = request.unlike.as_deref().unwrap_or_default();
         let me = self.credentials.address.as_str();
-        let view = decided(&self.handle.view, me, unlike, wait.min(WAIT_MAX)).await;
+        let mut view = if let Some(known) = &request.revision {
+            // Without a change, the response is the same as before.
+            let _ = tokio::time::timeout(wait.min(HOLD_MAX), self.revised(known)).await;
+            self.handle.view.borrow().clone()
+        } else {
+            if self.handover.has_begun() {
+                let mut view = self.handle.view.clone();
+                let resigned = view.wait_for(|view| !view.leading || view.alone);
+                let _ = tokio::time::timeout(wait.min(super::RESIGN_GRACE), resigned).await;
+            }
+            tokio::select! {
+                view = decided(&self.handle.view, me, unlike, wait.min(WAIT_MAX)) => view,
+                () = self.handover.ended() => return Err(stopping()),
+            }
+        };
+        view.leading &= !self.handover.has_begun();
         let leader = view.leader_seen_from(me);
+        let (masters, authorities, revision) = self.membership();
         Ok(Response::new(allot::GetLeaderResponse {
             leader: leader.map(|leader| format!("http://{leader}")),
             here: view.leading,
             cluster_id: self.credentials.cluster_id.clone(),
             term: view.term,
             spread_seconds: view.spread_seconds(),
+            masters,
+            authorities,
+            revision: Some(revision),
             succeeds: self.credentials.succeeds.clone(),
         }))
     }
 
     async fn get_status(
         &self,
-        _: Request<allot::GetMasterStatusRequest>,
+        request: Request<allot::GetMasterStatusRequest>,
     ) -> Result<Response<allot::MasterStatus>, Status> {
+        let may_view = Call::of(&request)
+            .caller
+            .can(Right::View, Object::Something);
+        let host = if may_view {
+            self.host_report().await
+        } else {
+            None
+        };
+        let locked_out = self.handle.table.borrow().access.locked_out().len();
         let Overview {
             standing,
             addresses,
@@ -303,6 +390,8 @@ impl Masters for MastersService {
             masters: masters.collect(),
             version: VERSION.to_owned(),
             joinable: self.credentials.secret.is_some(),
+            locked_out: u32::try_from(locked_out).ok(),
+            host,
         }))
     }
 

@@ -10,10 +10,12 @@
 mod access;
 mod claims;
 mod clock;
+mod defaults;
 mod driver;
 mod earlier;
 mod folder;
 mod grpc;
+mod handover;
 mod http;
 mod join;
 mod masters;
@@ -43,8 +45,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tonic::transport::Server;
 
-use super::config::{Config, ConfigError};
-use super::core::CoreConfig;
+use super::config::{Config, ConfigError, FailureDetection};
+use super::core::{CoreConfig, Detection};
 use access::audit::Audit;
 use access::gate::gate;
 use access::keeper::{Keeper, Keys};
@@ -54,6 +56,7 @@ use driver::{Driver, Event};
 use folder::{Folder, Home};
 pub use folder::{RegistryError, restore};
 use grpc::CoreService;
+use handover::Handover;
 pub use join::JoinError;
 use masters::MastersService;
 pub use mount::{Mount, Visitor};
@@ -69,6 +72,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long another master may take to take over at a clean stop; less than it would need to find
 /// out by itself.
 const RESIGN_GRACE: Duration = Duration::from_millis(500);
+/// How long requests in flight may take at a clean stop.
+const DRAIN_GRACE: Duration = Duration::from_secs(2);
 /// How long connections may take to close at a clean stop.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
@@ -149,6 +154,7 @@ pub struct Running {
     secret: Option<String>,
     events: mpsc::Sender<Event>,
     handle: Handle,
+    handover: Handover,
     shutdown: Option<oneshot::Sender<()>>,
     core: JoinHandle<Result<(), RunError>>,
     replica: JoinHandle<Result<(), RunError>>,
@@ -229,7 +235,7 @@ pub async fn start_with_page(
             && !join::is_anybody(&config.join, &address, &line).await;
     let mut home = match found {
         Some(home) if config.join.is_empty() => home,
-        None if begins => folder.begin_alone(&address)?,
+        None if begins => folder.begin_alone(&address, defaults::first_registry(&config))?,
         found => {
             let (masters, secret) = (&config.join, secret.clone());
             let joined = join::join(&folder, found, masters, &address, secret, line.clone());
@@ -272,7 +278,7 @@ pub async fn start_with_page(
     let (events, queue) = mpsc::channel(driver::QUEUE_MAX);
     let driver = Driver::new(
         clock,
-        core_config(&config, &host, bound),
+        (core_config(&config, &host, bound), config.failure_detection),
         make,
         handle.lease.clone(),
         handle.inbox.clone(),
@@ -301,7 +307,13 @@ pub async fn start_with_page(
         secures: config.secure,
         speaks_clear: line.speaks_clear,
     };
-    let masters = MastersService::new(handle.clone(), credentials);
+    let handover = service.handover.clone();
+    let masters = MastersService::new(
+        handle.clone(),
+        credentials,
+        handover.clone(),
+        &config.data_dir,
+    );
     let gate = from_fn_with_state(security.clone(), gate);
     let gated = http::router(service.clone(), masters, access).layer(gate.clone());
     let page = page(Mount {
@@ -330,6 +342,7 @@ pub async fn start_with_page(
         secret,
         events,
         handle,
+        handover,
         shutdown: Some(shutdown),
         core,
         replica,
@@ -473,6 +486,10 @@ fn core_config(config: &Config, host: &str, address: SocketAddr) -> CoreConfig {
         agent_ping_interval: config.agent_ping_interval,
         agent_ping_misses: config.agent_ping_misses,
         agent_timeout: config.agent_timeout,
+        detection: Detection {
+            announces: true,
+            is_fast: config.failure_detection == FailureDetection::Fast,
+        },
         offer_timeout: config.offer_timeout,
         allocation_coalesce: config.allocation_coalesce,
         allocation_interval: config.allocation_interval,
@@ -513,12 +530,15 @@ impl Running {
     /// Stops cleanly: another master leads if there is one, frameworks and agents see their
     /// streams end and keep their state, and all that was agreed on is on the disk.
     pub async fn stop(mut self) {
+        // Without a quorum, requests in flight are never answered.
+        let _ = tokio::time::timeout(DRAIN_GRACE, self.handover.drain()).await;
         self.resign().await;
         let (done, stopped) = oneshot::channel();
         if self.events.send(Event::Stop(done)).await.is_ok() {
             // An error means that the loop is gone already.
             let _ = stopped.await;
         }
+        self.handover.end();
         drop(self.shutdown.take());
         // One that has ended may have been awaited by `wait` already.
         if !self.server.is_finished()
@@ -590,6 +610,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
+        self.handover.end();
         self.core.abort();
         self.replica.abort();
         self.server.abort();

@@ -13,9 +13,11 @@ const CELLS_MAX: usize = 600;
 
 /// One word for an agent: what is wrong with it, else what operators want of it.
 pub(crate) fn state(agent: &AgentRow) -> &'static str {
-    match agent.state {
-        "registered" => agent.activity,
-        away => away,
+    match (agent.state, agent.condition) {
+        ("unreachable", _) => agent.state,
+        (_, Some(condition)) => condition,
+        ("registered", None) => agent.activity,
+        (away, None) => away,
     }
 }
 

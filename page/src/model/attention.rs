@@ -55,6 +55,14 @@ pub(crate) fn of_agent(agent: &AgentRow) -> Option<Concern> {
     let state = agents::state(agent);
     let (headline, next) = match state {
         "active" => return None,
+        "suspect" => (
+            "It has stopped responding. Its tasks are replaced unless it returns.",
+            LOOK,
+        ),
+        "disk-full" => (
+            "Its disk is full, so it gets no new tasks.",
+            "Free space in its work directory. Offers resume automatically.",
+        ),
         "silent" => (
             "It does not answer, and is not offered until it does.",
             LOOK,

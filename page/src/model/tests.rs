@@ -28,6 +28,7 @@ fn agent(number: usize, state: &'static str) -> AgentRow {
         hostname: format!("host-{number}").into(),
         state,
         activity: "active",
+        condition: None,
         since: Timestamp::ZERO,
         attributes: Vec::new(),
         total: cores(8),

@@ -178,6 +178,7 @@ impl Machine {
             frameworks: self.frameworks.values().cloned().collect(),
             // No simulated framework has any.
             executors: Vec::new(),
+            host: None,
             attempt: Some(allot::Attempt {
                 process: 1,
                 number: self.n_sessions,

@@ -106,6 +106,7 @@ impl Heard {
             | agent_message::Message::Usage(_)
             | agent_message::Message::ExecutorEnded(_)
             | agent_message::Message::RevocableEstimate(_)
+            | agent_message::Message::Host(_)
             | agent_message::Message::ExecutorMessage(_) => None,
         }
     }

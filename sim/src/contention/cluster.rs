@@ -64,6 +64,7 @@ impl Cluster {
             agent_ping_interval: defaults.agent_ping_interval,
             agent_ping_misses: defaults.agent_ping_misses,
             agent_timeout: defaults.agent_timeout,
+            detection: allotment_master::core::Detection::default(),
             offer_timeout: defaults.offer_timeout,
             allocation_coalesce: defaults.allocation_coalesce,
             allocation_interval: defaults.allocation_interval,

@@ -70,7 +70,11 @@ fn older_report(message: &mut AgentMessage) -> bool {
     use agent_message::Message as M;
     match &mut message.message {
         Some(
-            M::ExecutorEnded(_) | M::ExecutorMessage(_) | M::Usage(_) | M::RevocableEstimate(_),
+            M::ExecutorEnded(_)
+            | M::ExecutorMessage(_)
+            | M::Usage(_)
+            | M::RevocableEstimate(_)
+            | M::Host(_),
         ) => false,
         Some(M::Register(register)) => {
             register.executors.clear();

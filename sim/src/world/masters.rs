@@ -348,6 +348,7 @@ impl World {
             agent_ping_interval: defaults.agent_ping_interval,
             agent_ping_misses: defaults.agent_ping_misses,
             agent_timeout: defaults.agent_timeout,
+            detection: allotment_master::core::Detection::default(),
             offer_timeout,
             allocation_coalesce: defaults.allocation_coalesce,
             allocation_interval: defaults.allocation_interval,

@@ -80,6 +80,16 @@ pub(super) fn open(socket: &mut Socket, names: &Names) -> Result<Vec<String>, Er
     Ok(advice)
 }
 
+/// The chains that drop forwarded packets by default and that the agent does not change, each with
+/// the fix. `None` if the firewall cannot be read, which takes root. Blocks.
+pub fn firewall_advice() -> Option<Vec<String>> {
+    let chains = chains(&mut Socket::netfilter().ok()?).ok()?;
+    let dropping = chains
+        .iter()
+        .filter(|chain| chain.drops && !chain.is_iptables());
+    Some(dropping.map(Chain::advice).collect())
+}
+
 /// Takes back what [`open`] did.
 pub(super) fn close(socket: &mut Socket, names: &Names) -> Result<(), Errno> {
     for chain in chains(socket)?.into_iter().filter(Chain::is_iptables) {

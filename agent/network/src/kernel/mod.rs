@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 
+pub use firewalls::firewall_advice;
 pub(crate) use links::Link;
 use netlink::{Message, Socket};
 use tokio::sync::oneshot;

@@ -279,6 +279,11 @@ impl Leader {
         }
     }
 
+    /// Follows changes of the masters and CAs, for as long as this master leads.
+    pub(super) async fn watch(&self) {
+        allotment_client::updates::watch(&self.fence.credentials, &self.url, &self.channel).await;
+    }
+
     /// Whether a message of this term may be obeyed.
     pub(super) fn may_say(&self, term: Option<u64>) -> bool {
         match (&self.cluster, term) {

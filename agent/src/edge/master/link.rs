@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use allotment_proto::allot::agent_client::AgentClient;
+use allotment_proto::allot::agent_message::Message as Said;
 use allotment_proto::{MESSAGE_LEN_MAX, allot};
 use futures_util::StreamExt;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
@@ -52,6 +53,7 @@ impl Link {
         session: u64,
         url: String,
         fence: Fence,
+        host: watch::Receiver<allot::HostReport>,
         inputs: mpsc::Sender<Input>,
     ) -> Self {
         let (outgoing, queue) = mpsc::channel(QUEUE_LEN);
@@ -59,10 +61,14 @@ impl Link {
         let left = Arc::clone(&leaving);
         let unreliable = Arc::new(AtomicUsize::new(0));
         let gone = Arc::clone(&unreliable);
+        let reports = Reports {
+            host,
+            outgoing: outgoing.downgrade(),
+        };
         let task = tokio::spawn(async move {
             // Who was connected to may be another one than the list names.
             let mut at = url;
-            match run(session, &mut at, &fence, (queue, gone), &inputs).await {
+            match run(session, &mut at, &fence, (queue, gone), reports, &inputs).await {
                 Ok(()) => tracing::info!(url = %at, "the master closed the connection"),
                 Err(_) if left.load(Ordering::Relaxed) => {}
                 Err(Broken::Unreachable(error)) => tracing::warn!(
@@ -131,6 +137,28 @@ impl Link {
     }
 }
 
+/// The machine's reports on their way to the master.
+#[derive(Debug)]
+struct Reports {
+    host: watch::Receiver<allot::HostReport>,
+    /// Weak, because the stream ends when the link drops its sender.
+    outgoing: mpsc::WeakSender<allot::AgentMessage>,
+}
+
+impl Reports {
+    async fn forward(mut self) {
+        while self.host.changed().await.is_ok()
+            && let Some(outgoing) = self.outgoing.upgrade()
+        {
+            let report = Box::new(self.host.borrow_and_update().clone());
+            // If the queue is full, the next report replaces this one.
+            let _ = outgoing.try_send(allot::AgentMessage {
+                message: Some(Said::Host(report)),
+            });
+        }
+    }
+}
+
 /// How a connection ended.
 #[derive(Debug)]
 enum Broken {
@@ -147,6 +175,7 @@ async fn run(
     at: &mut String,
     fence: &Fence,
     (queue, unreliable): (mpsc::Receiver<allot::AgentMessage>, Arc<AtomicUsize>),
+    mut reports: Reports,
     inputs: &mpsc::Sender<Input>,
 ) -> Result<(), Broken> {
     let leader = Leader::find(at, fence).await;
@@ -156,10 +185,16 @@ async fn run(
         AgentClient::new(leader.channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
     // The core answers with `register`, which has to be under way before the master replies.
     let _ = inputs.send(Input::Connected { session }).await;
-    let queue = ReceiverStream::new(queue).inspect(move |message| {
-        if let Some(len) = unreliable_len(message) {
+    reports.host.mark_unchanged();
+    let host = reports.host.clone();
+    let queue = ReceiverStream::new(queue).map(move |mut message| {
+        if let Some(len) = unreliable_len(&message) {
             unreliable.fetch_sub(len, Ordering::Relaxed);
         }
+        if let Some(Said::Register(register)) = &mut message.message {
+            register.host = Some(Box::new(host.borrow().clone()));
+        }
+        message
     });
     let mut request = Request::new(queue);
     leader.introduce(request.metadata_mut());
@@ -172,7 +207,28 @@ async fn run(
         }
     })?;
     leader.accepted(response.metadata());
-    let mut messages = response.into_inner();
+    let (registered, is_registered) = tokio::sync::oneshot::channel();
+    let beside = async {
+        if is_registered.await.is_ok() {
+            tokio::join!(reports.forward(), leader.watch());
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        ended = receive(session, &leader, response.into_inner(), registered, inputs) => ended,
+        never = beside => never,
+    }
+}
+
+/// Hands the master's messages to the loop until the stream ends.
+async fn receive(
+    session: u64,
+    leader: &Leader,
+    mut messages: tonic::Streaming<allot::MasterMessage>,
+    registered: tokio::sync::oneshot::Sender<()>,
+    inputs: &mpsc::Sender<Input>,
+) -> Result<(), Broken> {
+    let mut registered = Some(registered);
     while let Some(message) = messages
         .message()
         .await
@@ -184,6 +240,9 @@ async fn run(
         }
         if let Some(allot::master_message::Message::Registered(_)) = &message.message {
             leader.registered();
+            if let Some(registered) = registered.take() {
+                let _ = registered.send(());
+            }
         }
         let _ = inputs.send(Input::Master { session, message }).await;
     }

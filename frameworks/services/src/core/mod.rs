@@ -60,6 +60,7 @@ mod roles;
 pub mod rolling;
 pub mod secret;
 pub mod spread;
+mod suspects;
 mod tags;
 mod task_stats;
 #[cfg(test)]
@@ -202,6 +203,8 @@ pub enum Input {
     },
     /// What agents there are and what they have free; asked for before `why` is answered.
     Agents(Vec<AgentRoom>),
+    /// The agents that have stopped responding; told before each request.
+    Suspects(Arc<BTreeSet<AgentId>>),
     /// The master removed the framework while no process was there; its tasks are being killed.
     /// The next subscription makes a new one.
     Removed,
@@ -376,6 +379,8 @@ pub struct Core {
     /// Some agent that we are asked to leave may hold nothing of ours any more.
     may_have_left: bool,
     rooms: Option<Vec<AgentRoom>>,
+    /// Only for responses: nothing is replaced before the master gives an agent up.
+    suspects: Arc<BTreeSet<AgentId>>,
     dirty: BTreeSet<AppId>,
     /// Apps that changed and whose image may have a tag.
     untagged: BTreeSet<AppId>,
@@ -423,6 +428,7 @@ impl Core {
             absences: Absences::new(settings.leave_ahead),
             may_have_left: false,
             rooms: None,
+            suspects: Arc::default(),
             dirty: BTreeSet::new(),
             untagged: BTreeSet::new(),
             reconcile_at: None,
@@ -456,7 +462,10 @@ impl Core {
         for input in inputs {
             has_consequences |= !matches!(
                 input,
-                Input::Addresses { .. } | Input::Checked { .. } | Input::Plan(_)
+                Input::Addresses { .. }
+                    | Input::Checked { .. }
+                    | Input::Plan(_)
+                    | Input::Suspects(_)
             );
             self.take_in(now, input);
         }
@@ -494,6 +503,7 @@ impl Core {
                 self.rooms = Some(rooms.collect());
             }
             Input::Checked { task, found } => self.on_checked(&task, found),
+            Input::Suspects(agents) => self.suspects = agents,
             Input::Region(region) => self.region = region,
             Input::Plan(plan) => self.on_cluster_plan(plan),
             Input::Removed => self.on_removed(),

@@ -44,12 +44,20 @@ impl Core {
             running,
             healthy,
             unhealthy,
-        } = Counts::of(self.fleet(&app.id).filter_map(|i| i.task.as_ref()));
+        } = Counts::of(
+            self.fleet(&app.id)
+                .filter_map(|i| i.task.as_ref())
+                .filter(|task| !self.is_suspect(task)),
+        );
         let mut set = |key: &str, value: Value| map.insert(key.to_owned(), value);
         set("tasksStaged", json!(staged));
         set("tasksRunning", json!(running));
         set("tasksHealthy", json!(healthy));
         set("tasksUnhealthy", json!(unhealthy));
+        let n_suspect = self.suspect_tasks(&app.id).len();
+        if n_suspect > 0 {
+            set("tasksSuspect", json!(n_suspect));
+        }
         let deployments: Vec<Value> = self
             .deployments
             .values()

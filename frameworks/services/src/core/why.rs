@@ -154,14 +154,17 @@ impl Core {
             .ok_or_else(|| Answer::no_app(id.as_str()))?;
         let app = &state.spec;
         let count = |test: &dyn Fn(&Instance) -> bool| self.fleet(id).filter(|i| test(i)).count();
-        let ready = count(&Instance::is_ready);
+        let ready = count(&|i| self.is_known_ready(i));
+        let n_suspect = self.suspect_tasks(id).len();
         let waiting = count(&|i| i.task.is_none());
         let dying = count(&|i| i.goal == Goal::Stop);
         let mut lines = vec![format!(
             "{id} wants {} instances: {ready} run as they should, {waiting} wait for an offer, \
              {} are on their way",
             app.instances,
-            self.fleet(id).count().saturating_sub(ready + waiting)
+            self.fleet(id)
+                .count()
+                .saturating_sub(ready + waiting + n_suspect)
         )];
         let mut verdict = if waiting > 0 { "waiting" } else { "running" };
         let (mut nearest, mut no_room) = (Value::Null, None);
@@ -201,6 +204,14 @@ impl Core {
             } else if verdict == "waiting" {
                 (verdict, nearest, no_room) = self.explain_room(app, &mut lines);
             }
+        }
+        if let Some(suspects) = self.explain_suspects(id) {
+            if verdict == "running" {
+                verdict = "suspect";
+            }
+            lines.push(format!(
+                "{suspects}; `allot node list` shows when the master gives up"
+            ));
         }
         if let Some(failure) = &state.last_failure {
             lines.push(format!(

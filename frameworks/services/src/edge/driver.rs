@@ -331,6 +331,7 @@ impl<'a> Driver<'a> {
                 let id = self.next_request;
                 self.next_request += 1;
                 self.replies.insert(id, reply);
+                self.step(now, Input::Suspects(self.scheduler.suspect_agents()));
                 self.step(now, Input::Request { id, request });
             }
             Message::Agents(rooms) => self.step(now, Input::Agents(rooms)),

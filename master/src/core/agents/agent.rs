@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use allotment_proto::mesos::value;
-use allotment_proto::{convert, mesos};
+use allotment_proto::{allot, convert, mesos};
 use allotment_types::{
     AgentId, Attribute, FaultDomain, FrameworkId, Resources, Role, TaskId, Timestamp,
 };
@@ -60,6 +60,8 @@ pub(in super::super) struct Agent {
     pub(in super::super) attempts: Attempts,
     /// It is registered and does not answer.
     pub(in super::super) silent: bool,
+    /// Its latest report about its machine.
+    pub(in super::super) host: Option<Box<allot::HostReport>>,
 }
 
 impl Agent {
@@ -90,6 +92,7 @@ impl Agent {
             answers: BTreeMap::new(),
             attempts: Attempts::default(),
             silent: false,
+            host: None,
         }
     }
 

@@ -14,15 +14,19 @@ use super::super::Core;
 use super::super::io::ConnId;
 use super::super::out::About;
 use super::super::timers::Timer;
+use super::detection::FAST_PATIENCE;
 
 /// An agent that was heard so long ago is certain to be there.
 const FRESH: Duration = Duration::from_secs(1);
 /// A timer that comes so late says that this master was busy, and maybe has not read the answer.
-const LATE: Duration = Duration::from_secs(1);
+pub(super) const LATE: Duration = Duration::from_secs(1);
 
 impl Core {
     /// How long an answer may take: a third of the time between two pings, five seconds at 15.
-    fn patience(&self) -> Duration {
+    pub(super) fn patience(&self) -> Duration {
+        if self.config.detection.is_fast {
+            return FAST_PATIENCE;
+        }
         (self.config.agent_ping_interval / 3).max(FRESH)
     }
 
@@ -82,6 +86,7 @@ impl Core {
         self.out.publish("agent-silent", About::agent(&id), message);
         self.allocator.set_agent_active(&id, false);
         self.rescind_offers_of_agent(&id);
+        self.review_agents_soon();
     }
 
     pub(super) fn on_answers_again(&mut self, id: &AgentId) {

@@ -39,10 +39,11 @@ impl Core {
 
     pub(in super::super) fn on_ping_due(&mut self, conn: ConnId) {
         let now = self.out.now;
+        let (interval, misses_max) = self.ping_schedule();
         let Some(Some(session)) = self.agent_conns.get_mut(&conn) else {
             return;
         };
-        if session.pings_unanswered >= self.config.agent_ping_misses {
+        if session.pings_unanswered >= misses_max {
             let (agent, heard) = (session.agent.clone(), session.last_heard);
             let misses = session.pings_unanswered;
             self.agent_conns.remove(&conn);
@@ -53,7 +54,7 @@ impl Core {
         }
         session.pings_unanswered += 1;
         self.ping(conn);
-        let at = now + self.config.agent_ping_interval;
+        let at = now + interval;
         self.timers.set(at, Timer::Ping(conn));
     }
 
@@ -89,9 +90,18 @@ impl Core {
         self.timers.set(until, Timer::AgentSilent(id.clone()));
         self.allocator.set_agent_active(id, false);
         self.rescind_offers_of_agent(id);
+        self.review_agents_soon();
     }
 
     pub(in super::super) fn on_agent_silent(&mut self, id: &AgentId) {
+        // Fast detection decides for all agents together.
+        if !self.config.detection.is_fast {
+            self.give_up_agent(id);
+        }
+    }
+
+    /// Marks an agent unreachable, if its timeout has passed.
+    pub(super) fn give_up_agent(&mut self, id: &AgentId) {
         let Some(agent) = self.agents.get_mut(id) else {
             return;
         };

@@ -2,14 +2,16 @@
 //!
 //! - `agent`: one of them. `register`: it arrives or comes back; `registration`: what it says then,
 //!   checked; `reconcile`: squared with what is believed of it.
-//! - `liveness`, `answers`, `gone`: whether it is there.
+//! - `liveness`, `answers`, `detection`, `gone`: whether it is there. `host`: whether its disk is full.
 //! - `executors`: what it runs for tasks that share one.
 //! - `revocable`: the unused CPU that it oversubscribes.
 
 pub(super) mod agent;
 mod answers;
+pub(super) mod detection;
 pub(super) mod executors;
 pub(super) mod gone;
+mod host;
 pub(super) mod liveness;
 mod reconcile;
 pub(super) mod register;

@@ -99,7 +99,7 @@ impl Core {
             let state = if self.barred.contains(&id) {
                 FrameworkState::Removed { since: now }
             } else {
-                let until = now + checked.failover_timeout.max(self.config.agent_timeout);
+                let until = now + checked.failover_timeout.max(self.return_timeout());
                 self.timers.set(until, Timer::Failover(id.clone()));
                 FrameworkState::Recovered { since: now, until }
             };

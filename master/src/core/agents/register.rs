@@ -78,7 +78,8 @@ impl Core {
         self.out.close_agent(conn, message);
     }
 
-    fn on_register(&mut self, conn: ConnId, register: allot::Register) {
+    fn on_register(&mut self, conn: ConnId, mut register: allot::Register) {
+        let host = register.host.take();
         let registration = match Registration::new(register) {
             Ok(registration) => registration,
             Err(message) => return self.reject_agent(conn, message),
@@ -125,6 +126,7 @@ impl Core {
             id: _,
         } = registration;
         let changed = self.admit(&id, conn, info, url, wire_url, version, total);
+        self.store_host_report(&id, host);
         self.reconcile_frameworks(frameworks, &tasks, &executors);
         // Frameworks were told once that its tasks are unreachable or gone, and nothing else tells
         // them that one lives.

@@ -98,7 +98,8 @@ impl Agent {
 
     /// Whether its resources may be offered.
     pub(in super::super) fn is_offerable(&self) -> bool {
-        self.session().is_some() && !self.silent && self.maintenance.activity == Activity::Active
+        let is_usable = self.session().is_some() && !self.silent && self.disk_full().is_none();
+        is_usable && self.maintenance.activity == Activity::Active
     }
 }
 

@@ -116,6 +116,11 @@ impl Core {
             domain: agent.domain().map(|domain| domain.to_string()),
             executors: self.executor_views(agent),
             certificate: agent.info.certificate.clone(),
+            suspect: Some(self.is_suspect(agent)),
+            reason: self
+                .why_suspect(agent)
+                .or_else(|| agent.disk_full().map(ToOwned::to_owned)),
+            host: agent.host.as_deref().cloned(),
         }
     }
 

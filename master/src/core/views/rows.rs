@@ -136,6 +136,8 @@ pub struct AgentRow {
     pub state: &'static str,
     /// As there, too.
     pub activity: &'static str,
+    /// "suspect" or "disk-full", if it is either.
+    pub condition: Option<&'static str>,
     /// Since when it is in that state.
     pub since: Timestamp,
     /// `name:value` each.

@@ -168,6 +168,7 @@ impl Core {
             Activity::Deactivated => "deactivated by an operator, until `allot node activate`",
             Activity::Draining { .. } => "drained by an operator, until `allot node activate`",
             Activity::Active if agent.silent => "silent: no answer comes from there",
+            Activity::Active if agent.disk_full().is_some() => "out of disk space",
             Activity::Active => "not active",
         }
     }

@@ -29,7 +29,12 @@ impl Core {
             Survey::Summary => Surveyed::Summary(Box::new(self.summary())),
             Survey::Agents(after) => {
                 let agents = self.agents.range::<AgentId, _>(past(after.as_ref()));
-                Surveyed::Agents(agents.take(SLICE).map(|(_, a)| agent_row(a)).collect())
+                Surveyed::Agents(
+                    agents
+                        .take(SLICE)
+                        .map(|(_, a)| agent_row(a, self.is_suspect(a)))
+                        .collect(),
+                )
             }
             Survey::Tasks(after) => Surveyed::Tasks(self.task_rows(after.as_ref())),
             Survey::Ended(after) => Surveyed::Tasks(self.ended_rows(after.as_ref())),
@@ -160,13 +165,16 @@ impl Core {
     }
 }
 
-fn agent_row(agent: &Agent) -> AgentRow {
+fn agent_row(agent: &Agent, is_suspect: bool) -> AgentRow {
     let (state, since) = agent_state(agent);
     AgentRow {
         id: agent.id.clone(),
         hostname: Arc::clone(&agent.hostname),
         state,
         activity: agent.activity(agent.tasks.len()),
+        condition: is_suspect
+            .then_some("suspect")
+            .or_else(|| agent.disk_full().map(|_| "disk-full")),
         since,
         attributes: agent.info.attributes.iter().map(print_attribute).collect(),
         total: Size::of(&agent.total),

@@ -254,12 +254,15 @@ impl Core {
             span(since, now),
             agent.total
         );
-        match agent.state {
-            AgentState::Disconnected { until, .. } | AgentState::Recovering { until, .. } => {
-                let left = span(now, until);
-                first.push_str(&format!("; it counts as unreachable in {left}"));
-            }
-            AgentState::Registered { .. } | AgentState::Unreachable { .. } => {}
+        if let Some(why) = self.why_suspect(agent) {
+            first.push_str(&format!("; it is suspect: {why}"));
+        } else if let AgentState::Recovering { until, .. } = agent.state {
+            first.push_str(&format!(
+                "; it counts as unreachable in {}",
+                span(now, until)
+            ));
+        } else if let Some(why) = agent.disk_full() {
+            first.push_str(&format!("; it is not offered: {why}"));
         }
         let mut lines = vec![first, format!("{} is free", brief(&agent.free()))];
         let mut by_framework: BTreeMap<&FrameworkId, (usize, Resources)> = BTreeMap::new();
@@ -354,6 +357,11 @@ impl Core {
             .find(|(id, _)| id.as_str() == view.id);
         if let Some((_, task)) = live {
             lines.push(format!("it holds {}", task.grant.resources));
+            let suspect = self
+                .agents
+                .get(&task.agent)
+                .and_then(|a| self.why_suspect(a));
+            lines.extend(suspect.map(|why| format!("its agent is suspect: {why}")));
             if task.kill.is_some() && !task.is_terminal() {
                 lines.push("a kill was asked for and is under way".to_owned());
             }

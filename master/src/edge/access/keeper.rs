@@ -91,6 +91,7 @@ pub(super) fn seal_authority(
         vouched,
         made_at: now().as_millis() / 1000,
         certified: Vec::new(),
+        tracked: Some(true),
     })
 }
 

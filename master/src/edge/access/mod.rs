@@ -9,6 +9,7 @@ pub(super) mod audit;
 pub(super) mod gate;
 pub(super) mod keeper;
 mod passwords;
+mod rotation;
 mod service;
 pub(super) mod streams;
 mod update;
@@ -39,6 +40,8 @@ pub(super) struct Published {
     pub(super) access: Access,
     /// Of its key in the store.
     pub(super) version: u64,
+    /// Of the trusted CAs, for every client that looks for the leader.
+    pub(super) fingerprints: Vec<String>,
 }
 
 /// Shared by everything that asks who somebody is.

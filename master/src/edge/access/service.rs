@@ -330,7 +330,14 @@ impl AccessApi for AccessService {
         let name = name.map_or_else(|| name_of(asked.name.as_deref(), kind), Ok)?;
         let published = self.security.published();
         let who = (kind, name);
-        let mut enrolled = self.sign(&published.access, who, &asked.public_key, &asked.hosts)?;
+        let mut enrolled = self.sign(
+            &published.access,
+            who.clone(),
+            &asked.public_key,
+            &asked.hosts,
+        )?;
+        self.record_issued(&published.access, &who, asked.machine.as_deref())
+            .await;
         if kind == Kind::Master {
             enrolled.secret = self.keys.secret.clone();
         }
@@ -349,7 +356,14 @@ impl AccessApi for AccessService {
         published.access.certified(&identity).map_err(denied)?;
         let asked = request.into_inner();
         let who = (identity.kind, identity.name);
-        let enrolled = self.sign(&published.access, who, &asked.public_key, &asked.hosts)?;
+        let enrolled = self.sign(
+            &published.access,
+            who.clone(),
+            &asked.public_key,
+            &asked.hosts,
+        )?;
+        self.record_issued(&published.access, &who, asked.machine.as_deref())
+            .await;
         Ok(Response::new(enrolled))
     }
 
@@ -364,7 +378,9 @@ impl AccessApi for AccessService {
         } else {
             Vec::new()
         };
-        Ok(Response::new(view(&published.access, clear)))
+        let mut view = view(&published.access, clear);
+        view.holders = self.holders(&published.access).await?;
+        Ok(Response::new(view))
     }
 
     async fn change(
@@ -391,6 +407,7 @@ impl AccessApi for AccessService {
             certified.map_err(|error| Status::invalid_argument(error.to_string()))?;
         }
         let fresh = self.fresh(&change).await?;
+        let census = self.census_for(&change).await?;
         let by = call.caller.to_string();
         let token = fresh.token.clone();
         let done: Done = self
@@ -402,6 +419,7 @@ impl AccessApi for AccessService {
                     authority: fresh.authority.clone(),
                     clear: fresh.clear.clone(),
                 };
+                super::rotation::prepare(access, &change, &census)?;
                 let done = access.change(change.clone(), &by, now(), fresh);
                 Ok((done.map_err(Status::failed_precondition)?, true))
             })
@@ -502,6 +520,8 @@ fn about(change: &Change) -> String {
         Change::RequestCertificate(_) => "request a certificate for the authority".to_owned(),
         Change::Certify(_) => "certify authority".to_owned(),
         Change::Retire(id) => named("retire authority", id),
+        Change::ForceRetire(id) => named("force retire authority", id),
+        Change::ForgetHolder(name) => named("forget holder", name),
         Change::TrustIssuer(trust) => named("trust", &trust.issuer),
         Change::ForgetIssuer(issuer) => named("forget", issuer),
     }
@@ -542,6 +562,7 @@ fn view(access: &Access, clear: Vec<allot::ClearView>) -> allot::AccessView {
         principals: principals.collect(),
         tokens: tokens.collect(),
         authorities: shown.collect(),
+        holders: Vec::new(),
         clear,
         removed: access
             .removed()

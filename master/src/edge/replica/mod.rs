@@ -367,8 +367,12 @@ impl ReplicaLoop {
         match read.transpose() {
             Ok(access) => {
                 let access = access.unwrap_or_default();
-                self.table
-                    .send_replace(Arc::new(Published { access, version }));
+                let fingerprints = access.fingerprints();
+                self.table.send_replace(Arc::new(Published {
+                    access,
+                    version,
+                    fingerprints,
+                }));
             }
             // What was there holds on: nobody gets a right by it.
             Err(error) => warn!(%error, "the table of rights cannot be read"),

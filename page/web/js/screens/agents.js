@@ -8,7 +8,7 @@ import { columns, command, facts, heading, link, panel, quiet, reasons, state, w
 import * as tables from "../tables.js";
 import { number, sum } from "../words.js";
 
-const STATES = ["active", "silent", "disconnected", "recovering", "unreachable", "deactivated", "draining", "drained"];
+const STATES = ["active", "suspect", "disk-full", "recovering", "unreachable", "deactivated", "draining", "drained"];
 
 /** @type {Open} */
 export const agents = () => async (params) => {

@@ -49,7 +49,10 @@ impl AppState {
 impl Core {
     pub(in crate::core) fn pod_status(&self, state: &AppState) -> Value {
         let pod = &state.spec;
-        let n_stable = self.fleet(&pod.id).filter(|i| i.is_ready()).count();
+        let n_stable = self
+            .fleet(&pod.id)
+            .filter(|i| self.is_known_ready(i))
+            .count();
         let is_stable =
             n_stable >= pod.instances as usize && self.fleet(&pod.id).all(Instance::is_ready);
         let since = self
@@ -73,6 +76,7 @@ impl Core {
 
     fn instance_status(&self, instance: &Instance) -> Value {
         let (pod, task) = (&instance.app, instance.task.as_ref());
+        let is_suspect = task.is_some_and(|task| self.is_suspect(task));
         let addresses = task
             .map(|task| view::addresses(instance, task))
             .unwrap_or_default();
@@ -86,7 +90,8 @@ impl Core {
         });
         let status = json!({
             "id": instance.id.as_str(),
-            "status": word(instance),
+            "status": if is_suspect { "DEGRADED" } else { word(instance) },
+            "suspect": is_suspect.then_some(true),
             "message": task.and_then(|task| task.waits_for.as_ref()),
             "conditions": [],
             "agentHostname": task.map(|task| &task.host),

@@ -163,6 +163,13 @@ impl Core {
             );
             return Some(waiting(Timestamp::from_millis(app.version.0), brief));
         }
+        if let Some(headline) = self.explain_suspects(&app.id) {
+            return Some(Trouble {
+                state: "suspect",
+                since: now,
+                brief: Brief::new(headline, "check the agent: allot node list"),
+            });
+        }
         let waits = state.funnel.since;
         let hindrance = match self.link {
             Link::Away { .. } => Some(Brief::new(

@@ -1,0 +1,337 @@
+//! Checks of the cluster. Each reports every problem, or one line if there is none.
+
+use std::collections::BTreeMap;
+
+use allotment_proto::allot::{AgentView, FrameworkView, HostReport};
+
+use super::facts::{Cluster, Probe, cause};
+use super::{Check, Finding, Status, host};
+use crate::context::base_url;
+
+const SUBJECT: &str = "cluster";
+/// Leases and times in logs tolerate this many seconds between clocks.
+const SKEW_WARNING: u64 = 5;
+/// Certificates are backdated by this many seconds.
+const SKEW_ERROR: u64 = 3600;
+
+/// No master responds. That is an error if the user named a cluster, or has credentials for one.
+pub(super) fn absent(reason: &str, is_named: bool) -> Finding {
+    let status = if is_named {
+        Status::Error
+    } else {
+        Status::Skipped
+    };
+    let reason = reason.split(';').next().unwrap_or_default();
+    let fix = "start a master, or name the cluster with --master or ALLOT_MASTER";
+    Check("quorum", SUBJECT).found(status, reason, fix)
+}
+
+/// Checks the cluster at `now`, in seconds since the Unix epoch.
+pub(super) fn check(cluster: &Cluster, now: u64) -> Vec<Finding> {
+    let reports = reports(cluster);
+    let mut findings = quorum(cluster);
+    findings.extend(if_known("frameworks", &cluster.frameworks, frameworks));
+    findings.extend(if_known("agents", &cluster.agents, agents));
+    findings.extend(certificates(cluster, &reports, now));
+    findings.extend(reachability(&cluster.probes));
+    findings.extend(clocks(&cluster.probes));
+    if !reports.is_empty() {
+        findings.extend(machines(&reports));
+    }
+    findings
+}
+
+fn if_known<T>(
+    name: &'static str,
+    facts: &Result<Vec<T>, String>,
+    check: fn(&[T]) -> Vec<Finding>,
+) -> Vec<Finding> {
+    match facts {
+        Ok(facts) => check(facts),
+        Err(reason) => {
+            let fix = "restore quorum, or log in as a user with the permission `view`";
+            vec![Check(name, SUBJECT).found(Status::Skipped, reason, fix)]
+        }
+    }
+}
+
+/// The reports of the masters and agents that respond.
+fn reports(cluster: &Cluster) -> Vec<(String, &HostReport)> {
+    let masters = cluster.masters.iter().filter_map(|(master, status)| {
+        Some((
+            format!("master {}", master.address),
+            status.as_ref().ok()?.host.as_ref()?,
+        ))
+    });
+    let agents = cluster
+        .agents
+        .iter()
+        .flatten()
+        .filter(|agent| agent.state == "registered");
+    let agents = agents.filter_map(|a| Some((format!("agent {}", a.hostname), a.host.as_ref()?)));
+    masters.chain(agents).collect()
+}
+
+fn quorum(cluster: &Cluster) -> Vec<Finding> {
+    let check = Check("quorum", SUBJECT);
+    let voters = cluster
+        .masters
+        .iter()
+        .filter(|(master, _)| master.role == "voter")
+        .count();
+    let mut problems = Vec::new();
+    if !cluster.quorum.has_quorum {
+        let message = format!("no master leads; {} of {voters} must agree", voters / 2 + 1);
+        problems.push(check.found(
+            Status::Error,
+            message,
+            "start the missing masters, or repair the network",
+        ));
+    }
+    for (master, status) in &cluster.masters {
+        let (Err(reason), address) = (status, &master.address) else {
+            continue;
+        };
+        problems.push(Check("quorum", &format!("master {address}")).found(
+            Status::Error,
+            format!("does not respond: {}", cause(reason, &base_url(address))),
+            format!("start it, or run `allot master remove {address}`"),
+        ));
+    }
+    if problems.is_empty() && !cluster.quorum.is_whole {
+        let message = "a master does not follow the leader";
+        problems.push(check.found(
+            Status::Error,
+            message,
+            "run `allot master check` for details",
+        ));
+    }
+    if problems.is_empty() && voters < 3 {
+        let message = "with fewer than three masters, one failure stops scheduling";
+        problems.push(check.found(
+            Status::Warning,
+            message,
+            "add masters until there are three",
+        ));
+    }
+    check.or_ok(problems, format!("{voters} voters agree on the leader"))
+}
+
+fn frameworks(all: &[FrameworkView]) -> Vec<Finding> {
+    let away = all
+        .iter()
+        .filter(|framework| framework.state != "connected");
+    let problems = away.map(|FrameworkView { id, name, .. }| {
+        Check("frameworks", &format!("framework {name}")).found(
+            Status::Error,
+            "is not connected to the leader",
+            format!(
+                "start it and check its log, or kill its tasks with `allot framework remove {id}`"
+            ),
+        )
+    });
+    Check("frameworks", SUBJECT).or_ok(problems.collect(), format!("{} connected", all.len()))
+}
+
+fn agents(all: &[AgentView]) -> Vec<Finding> {
+    let check = Check("agents", SUBJECT);
+    if all.is_empty() {
+        return vec![check.found(
+            Status::Warning,
+            "there are no agents",
+            "start one with `allot agent`",
+        )];
+    }
+    let problems = all
+        .iter()
+        .filter(|agent| agent.state != "registered")
+        .map(|agent| {
+            Check("agents", &format!("agent {}", agent.hostname)).found(
+                Status::Error,
+                agent
+                    .reason
+                    .clone()
+                    .unwrap_or_else(|| format!("is {}", agent.state)),
+                format!(
+                    "start it and check its log, or run `allot node remove {}`",
+                    agent.id
+                ),
+            )
+        });
+    check.or_ok(problems.collect(), format!("{} registered", all.len()))
+}
+
+fn certificates(cluster: &Cluster, reports: &[(String, &HostReport)], now: u64) -> Vec<Finding> {
+    let check = Check("certificates", SUBJECT);
+    if !cluster.is_secured {
+        let message = "TLS and authentication are off";
+        return vec![check.found(Status::Warning, message, "run `allot secure begin`")];
+    }
+    let expiring = reports
+        .iter()
+        .filter_map(|(of, report)| host::certificate(of, report, now));
+    let mut problems: Vec<_> = expiring.collect();
+    for holder in cluster.holders.iter().flatten() {
+        let subject = format!("{} {}", holder.kind, holder.name);
+        let check = Check("certificates", &subject);
+        problems.push(if holder.locked_out {
+            let fix =
+                format!("restart it with --join and a token from `allot token add {subject}`");
+            check.found(
+                Status::Error,
+                "is locked out, because its CA was retired",
+                fix,
+            )
+        } else {
+            let fix =
+                "start the component, or have the user run any command, before `allot ca retire`";
+            check.found(
+                Status::Warning,
+                "has not renewed since the CA was rotated",
+                fix,
+            )
+        });
+    }
+    if cluster.holders.is_err() && cluster.quorum.locked_out > 0 {
+        let message = format!("locked out by a retired CA: {}", cluster.quorum.locked_out);
+        problems.push(check.found(
+            Status::Error,
+            message,
+            "have an administrator run `allot doctor`",
+        ));
+    }
+    check.or_ok(
+        problems,
+        format!("none of {} is about to expire", reports.len()),
+    )
+}
+
+fn reachability(probes: &[Probe]) -> Vec<Finding> {
+    let problems =
+        probes.iter().filter_map(
+            |Probe {
+                 subject,
+                 url,
+                 outcome,
+             }| {
+                Some(Check("reachability", subject).found(
+            Status::Error,
+            format!("cannot reach {url} from this host: {}", outcome.as_ref().err()?),
+            "open that port in the firewall, and check the component's --ip and --advertise",
+        ))
+            },
+        );
+    let message = format!("{} components respond to this host", probes.len());
+    Check("reachability", SUBJECT).or_ok(problems.collect(), message)
+}
+
+fn clocks(probes: &[Probe]) -> Vec<Finding> {
+    let problems = probes.iter().filter_map(|probe| {
+        let ahead = (*probe.outcome.as_ref().ok()?)?;
+        let status = match ahead.unsigned_abs() {
+            0..=SKEW_WARNING => return None,
+            SKEW_ERROR.. => Status::Error,
+            _ => Status::Warning,
+        };
+        let direction = if ahead > 0 { "ahead of" } else { "behind" };
+        let message = format!(
+            "its clock is {} s {direction} this host's",
+            ahead.unsigned_abs()
+        );
+        let fix = "enable NTP on both machines: timedatectl set-ntp true";
+        Some(Check("clocks", &probe.subject).found(status, message, fix))
+    });
+    let message = format!("within {SKEW_WARNING} s of this host");
+    Check("clocks", SUBJECT).or_ok(problems.collect(), message)
+}
+
+/// Isolation, firewalls, MTUs and disks of the machines that sent a report.
+fn machines(reports: &[(String, &HostReport)]) -> Vec<Finding> {
+    let (mut isolation, mut firewalls, mut mtus, mut disks) = (vec![], vec![], vec![], vec![]);
+    let mut by_mtu = BTreeMap::new();
+    for (subject, report) in reports {
+        if !report.missing_isolators.is_empty() {
+            isolation.push(Check("cgroups", subject).found(
+                Status::Warning,
+                format!("tasks run without {}", report.missing_isolators.join(", ")),
+                "run the agent as root, with Delegate=yes under systemd",
+            ));
+        }
+        firewalls.extend(
+            report
+                .firewall
+                .iter()
+                .map(|chain| host::dropping_chain(subject, chain)),
+        );
+        mtus.extend(host::mtu(subject, report));
+        disks.extend(host::disk(subject, report));
+        by_mtu.extend(report.mtu.map(|mtu| (mtu, subject)));
+    }
+    if by_mtu.len() > 1 {
+        let each: Vec<_> = by_mtu
+            .iter()
+            .map(|(mtu, of)| format!("{mtu} on {of}"))
+            .collect();
+        mtus.push(Check("mtu", SUBJECT).found(
+            Status::Warning,
+            format!("MTUs differ: {}", each.join(", ")),
+            "use one MTU within each subnet: ip link set dev INTERFACE mtu N",
+        ));
+    }
+    [
+        Check("cgroups", SUBJECT).or_ok(isolation, "no agent lacks an isolator"),
+        Check("firewall", SUBJECT).or_ok(firewalls, "no agent reports a blocking chain"),
+        Check("mtu", SUBJECT).or_ok(mtus, "no mismatch"),
+        Check("disk", SUBJECT).or_ok(
+            disks,
+            format!("{} masters and agents have room", reports.len()),
+        ),
+    ]
+    .concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_would_invalidate_certificates_is_an_error() {
+        let probes = [3, -60, 4000].map(|ahead| Probe {
+            subject: format!("agent {ahead}"),
+            url: String::new(),
+            outcome: Ok(Some(ahead)),
+        });
+        let found: Vec<_> = clocks(&probes)
+            .into_iter()
+            .map(|f| (f.status, f.message))
+            .collect();
+        let behind = (
+            Status::Warning,
+            "its clock is 60 s behind this host's".to_owned(),
+        );
+        let ahead = (
+            Status::Error,
+            "its clock is 4000 s ahead of this host's".to_owned(),
+        );
+        assert_eq!(found, [behind, ahead]);
+    }
+
+    #[test]
+    fn differing_mtus_name_one_machine_each() {
+        let with = |mtu| HostReport {
+            mtu: Some(mtu),
+            ..HostReport::default()
+        };
+        let (plain, jumbo) = (with(1500), with(9000));
+        let findings = machines(&[
+            ("agent a".to_owned(), &plain),
+            ("agent b".to_owned(), &jumbo),
+        ]);
+        let problems: Vec<_> = findings.iter().filter(|f| f.status != Status::Ok).collect();
+        assert_eq!(problems.len(), 1);
+        assert_eq!(
+            problems[0].message,
+            "MTUs differ: 1500 on agent a, 9000 on agent b"
+        );
+    }
+}

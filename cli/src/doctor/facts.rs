@@ -1,0 +1,195 @@
+//! Gathers the facts that `allot doctor` checks. A fact that is unavailable comes with the reason.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use allotment_proto::allot::{
+    AgentView, FrameworkView, HolderView, HostReport, ListFrameworksRequest,
+};
+use allotment_security::Credentials;
+use futures_util::{StreamExt as _, stream};
+use hyper::Method;
+
+use crate::context::{Context, base_url};
+use crate::master::check::{Verdict, verdict};
+use crate::master::{Answers, statuses};
+use crate::rpc::Peer;
+use crate::{access, http, node, roles};
+
+/// The data directory of the package.
+const PACKAGE_DATA: &str = "/var/lib/allot";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const PROBES_AT_ONCE: usize = 128;
+
+/// The machine that the command runs on.
+#[derive(Debug, Default)]
+pub(super) struct Host {
+    /// The directory whose disk `report` describes.
+    pub(super) directory: PathBuf,
+    pub(super) report: HostReport,
+    /// The cgroup version, and its enabled controllers.
+    pub(super) cgroups: Option<(u8, Vec<String>)>,
+    /// `None` if the firewall cannot be read.
+    pub(super) firewall: Option<Vec<String>>,
+}
+
+/// The cluster, as seen from this machine.
+#[derive(Debug)]
+pub(super) struct Cluster {
+    pub(super) quorum: Verdict,
+    pub(super) masters: Answers,
+    pub(super) agents: Result<Vec<AgentView>, String>,
+    pub(super) frameworks: Result<Vec<FrameworkView>, String>,
+    pub(super) is_secured: bool,
+    pub(super) holders: Result<Vec<HolderView>, String>,
+    pub(super) probes: Vec<Probe>,
+}
+
+/// An HTTP request to a component.
+#[derive(Debug)]
+pub(super) struct Probe {
+    pub(super) subject: String,
+    pub(super) url: String,
+    /// By how many seconds its clock is ahead at least (or behind), if it sent the date.
+    pub(super) outcome: Result<Option<i64>, String>,
+}
+
+pub(super) fn host() -> Host {
+    let package = Some(PathBuf::from(PACKAGE_DATA)).filter(|directory| directory.exists());
+    let wanted = package
+        .or_else(|| roles::state_folder("agent").ok())
+        .unwrap_or_default();
+    let existing = wanted.ancestors().find(|directory| directory.exists());
+    let directory = existing.unwrap_or_else(|| Path::new("/")).to_owned();
+    let credentials = Credentials::of_process().cloned().unwrap_or_default();
+    Host {
+        report: allotment_client::host::report(&directory, &credentials),
+        directory,
+        cgroups: cgroups(),
+        firewall: allotment_agent::firewall_advice(),
+    }
+}
+
+fn cgroups() -> Option<(u8, Vec<String>)> {
+    let root = Path::new("/sys/fs/cgroup");
+    if let Ok(controllers) = std::fs::read_to_string(root.join("cgroup.controllers")) {
+        return Some((
+            2,
+            controllers.split_whitespace().map(str::to_owned).collect(),
+        ));
+    }
+    let mounts = root.read_dir().ok()?.flatten();
+    let mounts = mounts.filter(|entry| entry.path().join("cgroup.procs").exists());
+    let names: Vec<String> = mounts
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect();
+    let controllers: Vec<_> = names
+        .iter()
+        .flat_map(|name| name.split(','))
+        .map(str::to_owned)
+        .collect();
+    (!controllers.is_empty()).then_some((1, controllers))
+}
+
+/// # Errors
+/// Why no master responds.
+pub(super) async fn cluster(ctx: &Context) -> Result<Cluster, String> {
+    let (first, masters) = statuses(ctx).await.map_err(|failure| failure.to_string())?;
+    let mut cluster = Cluster {
+        quorum: verdict(&first, &masters),
+        masters,
+        agents: Err(NO_LEADER.to_owned()),
+        frameworks: Err(NO_LEADER.to_owned()),
+        is_secured: Credentials::of_process().is_ok_and(Credentials::are_there),
+        holders: Err(NO_LEADER.to_owned()),
+        probes: Vec::new(),
+    };
+    if cluster.quorum.has_quorum {
+        let text = |error: anyhow::Error| error.to_string();
+        cluster.agents = node::agents(ctx).await.map_err(text);
+        cluster.frameworks = frameworks(ctx).await.map_err(text);
+        let access = access::list(ctx).await.map_err(text);
+        // Without credentials, only an unsecured cluster responds.
+        cluster.is_secured |= access.as_ref().map_or(true, |access| access.secured);
+        cluster.holders = access.map(|access| access.holders);
+    }
+    let probes = stream::iter(targets(&cluster)).map(probe);
+    cluster.probes = probes.buffered(PROBES_AT_ONCE).collect().await;
+    Ok(cluster)
+}
+
+const NO_LEADER: &str = "no master leads";
+
+async fn frameworks(ctx: &Context) -> anyhow::Result<Vec<FrameworkView>> {
+    let listed = ctx
+        .operator()
+        .await?
+        .list_frameworks(ListFrameworksRequest {})
+        .await;
+    Ok(listed
+        .map_err(|status| ctx.refused(&status))?
+        .into_inner()
+        .frameworks)
+}
+
+/// The components that should respond. The other checks report those that are known to be down.
+fn targets(cluster: &Cluster) -> Vec<(Peer, String, String)> {
+    let masters = cluster.masters.iter().filter(|(_, status)| status.is_ok());
+    let masters = masters.map(|(m, _)| {
+        (
+            Peer::Master,
+            format!("master {}", m.address),
+            base_url(&m.address),
+        )
+    });
+    let agents = cluster
+        .agents
+        .iter()
+        .flatten()
+        .filter(|a| a.state == "registered");
+    let agents = agents.map(|a| (Peer::Agent, format!("agent {}", a.hostname), a.url.clone()));
+    let frameworks = cluster
+        .frameworks
+        .iter()
+        .flatten()
+        .filter(|f| f.state == "connected");
+    let frameworks = frameworks.filter_map(|f| {
+        Some((
+            Peer::Services,
+            format!("framework {}", f.name),
+            base_url(f.webui_url.as_ref()?),
+        ))
+    });
+    masters.chain(agents).chain(frameworks).collect()
+}
+
+async fn probe((peer, subject, url): (Peer, String, String)) -> Probe {
+    let before = jiff::Timestamp::now().as_second();
+    let health = format!("{url}/health");
+    let response =
+        tokio::time::timeout(PROBE_TIMEOUT, http::open(peer, Method::GET, &health, None)).await;
+    let after = jiff::Timestamp::now().as_second();
+    let outcome = match response {
+        Ok(Ok(response)) => {
+            let date = response.headers().get(hyper::header::DATE);
+            let date = date.and_then(|date| jiff::fmt::rfc2822::parse(date.to_str().ok()?).ok());
+            let theirs = date.map(|date| date.timestamp().as_second());
+            Ok(theirs.map(|theirs| theirs - theirs.clamp(before, after.max(before))))
+        }
+        Ok(Err(error)) => Err(cause(&error.to_string(), &url)),
+        Err(_) => Err(format!("no response within {} s", PROBE_TIMEOUT.as_secs())),
+    };
+    Probe {
+        subject,
+        url,
+        outcome,
+    }
+}
+
+/// The cause in a connection error, without the address before it and the advice after it.
+pub(super) fn cause(error: &str, url: &str) -> String {
+    let cause = error
+        .split_once(&format!("{url}: "))
+        .map_or(error, |(_, cause)| cause);
+    cause.split(';').next().unwrap_or_default().to_owned()
+}

@@ -1,0 +1,201 @@
+//! A connection to the leading master that follows a change of leader.
+//!
+//! A call is repeated at the next leader if it certainly had no effect, or if repeating it is
+//! harmless. Any other call fails with an error that says that it may have been applied.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use allotment_client::updates;
+use allotment_proto::session::NOT_LEADING;
+use allotment_security::Credentials;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use tokio::sync::Mutex;
+use tonic::body::Body;
+use tonic::codegen::{Service, StdError};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::exit::Failure;
+use crate::master::agree;
+use crate::{clock, output, rpc};
+
+/// How long a call is repeated: many elections, or the restart of a single master.
+pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// A channel for calls with a single request message.
+#[derive(Debug, Clone)]
+pub(crate) struct Leader {
+    masters: Arc<[String]>,
+    channel: Arc<Mutex<Channel>>,
+}
+
+/// Why a call was not answered by a leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Interrupted {
+    NotApplied,
+    MaybeApplied,
+}
+
+impl Leader {
+    /// Connects to the leader, and renews the user's certificate if that is due.
+    ///
+    /// # Errors
+    /// No master leads, or the masters belong to different clusters.
+    pub(crate) async fn find(masters: &[String]) -> Result<Self, Failure> {
+        let (found, agreed) = tokio::join!(rpc::find_leader(masters), agree(masters));
+        agreed?;
+        let found = found?;
+        let credentials = Credentials::of_process();
+        let credentials = credentials.map_err(|error| Failure::Usage(error.to_string()))?;
+        let channel = match updates::apply(credentials, &found.channel, found.answer.as_ref()).await
+        {
+            Ok(false) => found.channel,
+            // The connection was made with the old certificate, which may have expired.
+            Ok(true) => rpc::leader(masters).await?,
+            Err(reason) => {
+                output::note(&format!("your credentials cannot be renewed: {reason}"));
+                found.channel
+            }
+        };
+        Ok(Self {
+            masters: masters.into(),
+            channel: Arc::new(Mutex::new(channel)),
+        })
+    }
+
+    async fn send(self, request: Request<Body>) -> Result<Response<Body>, StdError> {
+        let (head, body) = request.into_parts();
+        let body = body.collect().await?.to_bytes();
+        let begun = clock::now();
+        loop {
+            let channel = self.channel.lock().await.clone();
+            let outcome = attempt(channel, head.clone(), body.clone()).await;
+            let interrupted = match &outcome {
+                Ok(response) => Status::from_header_map(response.headers())
+                    .as_ref()
+                    .and_then(of_status),
+                Err(error) => of_transport(error),
+            };
+            match interrupted {
+                None => return Ok(outcome?),
+                Some(Interrupted::MaybeApplied) if !is_repeatable(head.uri.path()) => {
+                    return Err(Box::new(Status::unknown(
+                        "the leader failed before it responded, so the change may have been \
+                         applied; check before you repeat the command",
+                    )));
+                }
+                Some(_) => {}
+            }
+            loop {
+                if begun.elapsed() > RETRY_TIMEOUT {
+                    return Ok(outcome?);
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+                if let Ok(next) = rpc::leader(&self.masters).await {
+                    *self.channel.lock().await = next;
+                    break;
+                }
+            }
+        }
+    }
+}
+
+async fn attempt(
+    mut channel: Channel,
+    head: http::request::Parts,
+    body: Bytes,
+) -> Result<Response<Body>, tonic::transport::Error> {
+    std::future::poll_fn(|context| channel.poll_ready(context)).await?;
+    channel
+        .call(Request::from_parts(head, Body::new(Full::new(body))))
+        .await
+}
+
+fn of_status(status: &Status) -> Option<Interrupted> {
+    let says = |words| status.message().starts_with(words);
+    match status.code() {
+        Code::FailedPrecondition if says(NOT_LEADING) => Some(Interrupted::NotApplied),
+        Code::Unavailable
+            if says("the master is stopping") || says("the master lost leadership") =>
+        {
+            Some(Interrupted::MaybeApplied)
+        }
+        _ => None,
+    }
+}
+
+fn of_transport(error: &(dyn Error + 'static)) -> Option<Interrupted> {
+    for cause in std::iter::successors(Some(error), |cause| (*cause).source()) {
+        if cause.is::<tonic::TimeoutExpired>() {
+            return None;
+        }
+        let is_unsent = cause.downcast_ref().is_some_and(hyper::Error::is_canceled);
+        if is_unsent || cause.is::<tonic::ConnectError>() {
+            return Some(Interrupted::NotApplied);
+        }
+    }
+    Some(Interrupted::MaybeApplied)
+}
+
+/// Whether a method only reads, or sets a value whatever it was before.
+fn is_repeatable(path: &str) -> bool {
+    let method = path.rsplit('/').next().unwrap_or_default();
+    let sets = [
+        "SetWeight",
+        "SetQuota",
+        "SetPreemption",
+        "SetAgent",
+        "SetMaintenance",
+    ];
+    method.starts_with("Get")
+        || method.starts_with("List")
+        || ["Why", "WhoAmI", "Events", "Backup"].contains(&method)
+        || sets.contains(&method)
+}
+
+impl Service<Request<Body>> for Leader {
+    type Response = Response<Body>;
+    type Error = StdError;
+    type Future = BoxFuture<'static, Result<Response<Body>, StdError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), StdError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        Box::pin(self.clone().send(request))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_that_may_have_been_applied_is_repeated_only_if_that_is_harmless() {
+        for method in [
+            "Operator/Reserve",
+            "Operator/KillTask",
+            "Access/Change",
+            "Masters/Change",
+        ] {
+            assert!(!is_repeatable(&format!("/allot.v1.{method}")), "{method}");
+        }
+        assert!(is_repeatable("/allot.v1.Operator/SetWeight"));
+        let rejected = Status::failed_precondition(format!("{NOT_LEADING}; the leader is b:1"));
+        assert_eq!(of_status(&rejected), Some(Interrupted::NotApplied));
+        let older = Status::unavailable("the master is stopping; connect again");
+        assert_eq!(of_status(&older), Some(Interrupted::MaybeApplied));
+        assert_eq!(
+            of_status(&Status::failed_precondition("the quota is too low")),
+            None
+        );
+    }
+}

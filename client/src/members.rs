@@ -1,0 +1,225 @@
+//! The masters of each cluster that this process has reached.
+//!
+//! [`crate::leader::find`] records them and falls back on them, so one address is enough to survive
+//! the loss of that master. The list is process-wide because the SDK's clients are made from plain
+//! addresses. Entries are tied to a cluster id, because an address may be reused.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use allotment_proto::allot::GetLeaderResponse;
+
+/// How many clusters are remembered, and how many aliases of each.
+const REMEMBERED_MAX: usize = 32;
+/// In place of a cluster id: a certificate will prove the cluster.
+const ANY_CLUSTER: &str = "*";
+
+/// The masters of one cluster, as `host:port`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Members {
+    cluster: String,
+    masters: Vec<String>,
+    /// Other addresses that led to the cluster: second names, and masters that were removed.
+    aliases: Vec<String>,
+}
+
+impl Members {
+    /// The current masters.
+    pub fn masters(&self) -> &[String] {
+        &self.masters
+    }
+
+    /// Whether these are the masters of the cluster with this id.
+    pub fn is_cluster(&self, id: &str) -> bool {
+        self.cluster == ANY_CLUSTER || self.cluster == id
+    }
+
+    /// Whether the master that sent this response belongs to the cluster.
+    pub(crate) fn include(&self, answer: &GetLeaderResponse) -> bool {
+        self.cluster == ANY_CLUSTER || answer.serves(&self.cluster)
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = &String> {
+        self.masters.iter().chain(&self.aliases)
+    }
+}
+
+/// Clusters, the most recently changed first.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Clusters(Vec<Members>);
+
+impl Clusters {
+    fn at(&self, address: &str) -> Option<&Members> {
+        let mut all = self.0.iter();
+        all.find(|members| members.addresses().any(|known| known == address))
+    }
+
+    /// Records the masters of a cluster that was reached through `entries`.
+    fn record(&mut self, cluster: &str, entries: &[&str], masters: &[String]) {
+        let mut aliases: Vec<String> = entries.iter().map(|&entry| entry.to_owned()).collect();
+        let same = |old: &mut Members| {
+            let shares = || {
+                old.addresses()
+                    .any(|a| masters.contains(a) || entries.contains(&&**a))
+            };
+            if old.cluster == ANY_CLUSTER {
+                shares()
+            } else {
+                old.cluster == cluster
+            }
+        };
+        for old in self.0.extract_if(.., same) {
+            aliases.extend(old.addresses().cloned());
+        }
+        aliases.retain(|alias| !masters.contains(alias));
+        aliases.truncate(REMEMBERED_MAX);
+        aliases.sort_unstable();
+        aliases.dedup();
+        let members = Members {
+            cluster: cluster.to_owned(),
+            masters: masters.to_vec(),
+            aliases,
+        };
+        self.0.insert(0, members);
+        self.0.truncate(REMEMBERED_MAX);
+    }
+
+    /// One line for each cluster: its id, its masters and its aliases. A cluster whose only master
+    /// has always had one address needs no line.
+    fn to_text(&self) -> String {
+        let useful = |m: &&Members| m.cluster != ANY_CLUSTER && m.addresses().count() > 1;
+        let line = |m: &Members| {
+            [&*m.cluster, &m.masters.join(","), &m.aliases.join(",")].join(" ") + "\n"
+        };
+        let mut lines: Vec<String> = self.0.iter().filter(useful).map(line).collect();
+        lines.dedup();
+        lines.concat()
+    }
+
+    fn from_text(text: &str) -> Self {
+        let list = |word: &str| word.split_terminator(',').map(str::to_owned).collect();
+        let members = text.lines().filter_map(|line| {
+            let mut words = line.split_whitespace();
+            Some(Members {
+                cluster: words.next()?.to_owned(),
+                masters: list(words.next()?),
+                aliases: words.next().map(list).unwrap_or_default(),
+            })
+        });
+        Self(members.take(REMEMBERED_MAX).collect())
+    }
+}
+
+#[derive(Debug)]
+struct Known {
+    clusters: Clusters,
+    /// The file, and the text that it holds.
+    stored: Option<(PathBuf, String)>,
+}
+
+fn known() -> MutexGuard<'static, Known> {
+    static KNOWN: Mutex<Known> = Mutex::new(Known {
+        clusters: Clusters(Vec::new()),
+        stored: None,
+    });
+    KNOWN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// `host:port` of an address that may have a scheme.
+pub(crate) fn bare(url: &str) -> &str {
+    let url = url.trim().trim_end_matches('/');
+    url.split_once("://").map_or(url, |(_, place)| place)
+}
+
+/// Loads what earlier processes stored in `file`, and stores later changes there.
+pub fn persist_in(file: &Path) {
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    let mut known = known();
+    known.clusters.0.extend(Clusters::from_text(&text).0);
+    known.stored = Some((file.to_owned(), text));
+}
+
+/// Records that `entries` lead to the cluster whose credentials list `masters`.
+pub fn link(entries: &[String], masters: &[String]) {
+    let entries: Vec<&str> = entries.iter().map(|entry| bare(entry)).collect();
+    if !masters.is_empty() {
+        known().clusters.record(ANY_CLUSTER, &entries, masters);
+    }
+}
+
+/// The masters of the cluster that `url` last led to.
+pub fn of(url: &str) -> Option<Members> {
+    known().clusters.at(bare(url)).cloned()
+}
+
+/// Records the response of a leader that was reached through `url`. If the masters have changed,
+/// this blocks for one small write.
+pub fn learn(url: &str, answer: &GetLeaderResponse) {
+    if !answer.here || answer.masters.is_empty() {
+        return;
+    }
+    let mut known = known();
+    let Known { clusters, stored } = &mut *known;
+    let is_current = |m: &Members| m.cluster == answer.cluster_id && m.masters == answer.masters;
+    if clusters.at(bare(url)).is_some_and(is_current) {
+        return;
+    }
+    clusters.record(&answer.cluster_id, &[bare(url)], &answer.masters);
+    let text = clusters.to_text();
+    if let Some((file, old)) = stored.as_mut().filter(|(_, old)| *old != text) {
+        match write(file, &text) {
+            Ok(()) => *old = text,
+            Err(error) => {
+                tracing::info!(file = %file.display(), %error, "cannot store the list of masters");
+            }
+        }
+    }
+}
+
+/// Replaces the file atomically.
+fn write(file: &Path, text: &str) -> std::io::Result<()> {
+    let directory = file.parent().unwrap_or_else(|| Path::new("."));
+    std::fs::create_dir_all(directory)?;
+    let mut draft = tempfile::NamedTempFile::new_in(directory)?;
+    draft.write_all(text.as_bytes())?;
+    draft.as_file().sync_all()?;
+    draft.persist(file)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(text: &str) -> Vec<String> {
+        text.split(',').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn a_removed_master_still_leads_to_its_cluster_after_a_restart() {
+        let mut clusters = Clusters::default();
+        clusters.record("c", &["a:1"], &list("a:1"));
+        assert_eq!(clusters.to_text(), "");
+        clusters.record("c", &["a:1"], &list("a:1,b:1"));
+        clusters.record("c", &["b:1"], &list("b:1,d:1"));
+        let restarted = Clusters::from_text(&clusters.to_text());
+        assert_eq!(restarted, clusters);
+        assert_eq!(restarted.at("a:1").unwrap().masters, list("b:1,d:1"));
+        assert_eq!(restarted.at("x:1"), None);
+    }
+
+    #[test]
+    fn a_reused_address_belongs_to_the_cluster_that_answered_last() {
+        let mut clusters = Clusters::default();
+        clusters.record("old", &["a:1"], &list("a:1,b:1"));
+        clusters.record("new", &["a:1"], &list("a:1"));
+        assert_eq!(clusters.at("a:1").unwrap().cluster, "new");
+        let old = clusters.at("b:1").unwrap();
+        let answer = GetLeaderResponse {
+            cluster_id: "new".to_owned(),
+            ..GetLeaderResponse::default()
+        };
+        assert!(!old.include(&answer));
+    }
+}

@@ -1,0 +1,281 @@
+//! Suspect agents: telling frameworks about them, and deciding when they become unreachable.
+//!
+//! Fast detection gives up an agent after 15 s. That would replace a large part of the cluster's
+//! tasks after a short network partition, so it slows down while many agents are missing at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use allotment_proto::scheduler;
+use allotment_types::{AgentId, Timestamp};
+
+use super::super::Core;
+use super::super::io::ConnId;
+use super::super::out::{About, event_of};
+use super::super::timers::Timer;
+use super::super::views::why::span;
+use super::agent::{Agent, AgentState};
+use super::answers::LATE;
+
+/// The time between two reviews, while any agent is missing.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// With fast detection, how long an agent has to answer a ping.
+pub(super) const FAST_PATIENCE: Duration = Duration::from_secs(3);
+/// More missing agents than this share suggest a partition. One of three zones exceeds it.
+const PARTITION_PERCENT: usize = 30;
+/// How long nothing is given up in a partition.
+const PARTITION_WAIT: Duration = Duration::from_secs(300);
+/// After that, one percent of the agents, and at least one, is given up this often.
+const PARTITION_PACE: Duration = Duration::from_secs(10);
+/// Frameworks have at least this long to return to a new leader, however fast agents are given up.
+const FRAMEWORK_RETURN: Duration = Duration::from_secs(75);
+/// With fast detection, the ping interval grows by this much per agent, up to `PING_INTERVAL_MAX`.
+const PING_COST: Duration = Duration::from_micros(500);
+const PING_INTERVAL_MAX: Duration = Duration::from_secs(4);
+
+/// How the master handles agents that stop responding. The default only applies the timeouts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Detection {
+    /// Tell frameworks which of their agents are suspect.
+    pub announces: bool,
+    /// The timeouts are short, so they are suspended in a partition.
+    pub is_fast: bool,
+}
+
+/// The state between reviews.
+#[derive(Debug, Default)]
+pub(in super::super) struct Detector {
+    next_review: Option<Timestamp>,
+    partition: Option<Partition>,
+    /// No agent is given up before this. Agents need time to reconnect after a partition, and this
+    /// master needs time to read their messages after it was stalled.
+    held_until: Timestamp,
+    /// The latest non-empty list that each framework was sent.
+    announced: BTreeMap<ConnId, BTreeSet<AgentId>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Partition {
+    n_missing: usize,
+    n_agents: usize,
+    /// When the next agents are given up.
+    release_at: Timestamp,
+}
+
+fn is_partition(n_missing: usize, n_agents: usize) -> bool {
+    let are_many = n_missing >= 2 && n_missing * 100 > n_agents * PARTITION_PERCENT;
+    // With no agent left, nothing could be replaced.
+    are_many || (n_missing > 0 && n_missing == n_agents)
+}
+
+impl Agent {
+    fn is_missing(&self) -> bool {
+        match self.state {
+            AgentState::Registered { .. } => self.silent,
+            AgentState::Disconnected { .. } | AgentState::Recovering { .. } => true,
+            AgentState::Unreachable { .. } => false,
+        }
+    }
+
+    fn deadline(&self) -> Option<Timestamp> {
+        match self.state {
+            AgentState::Disconnected { until, .. } | AgentState::Recovering { until, .. } => {
+                Some(until)
+            }
+            AgentState::Registered { .. } | AgentState::Unreachable { .. } => None,
+        }
+    }
+}
+
+impl Core {
+    /// How long a framework has to return to a new leader, at least.
+    pub(in super::super) fn return_timeout(&self) -> Duration {
+        if self.config.detection.is_fast {
+            return self.config.agent_timeout.max(FRAMEWORK_RETURN);
+        }
+        self.config.agent_timeout
+    }
+
+    /// The time between two pings, and how many unanswered ones end a session. Fast detection pings
+    /// a large cluster less often, and allows the same time in total.
+    pub(super) fn ping_schedule(&self) -> (Duration, u32) {
+        let (interval, misses) = (
+            self.config.agent_ping_interval,
+            self.config.agent_ping_misses,
+        );
+        let n_agents = u32::try_from(self.agent_conns.len()).unwrap_or(u32::MAX);
+        let stretched = (PING_COST * n_agents).min(PING_INTERVAL_MAX);
+        if !self.config.detection.is_fast || stretched <= interval {
+            return (interval, misses);
+        }
+        let fewer = (interval * misses).as_millis() / stretched.as_millis();
+        (stretched, u32::try_from(fewer).unwrap_or(misses).max(2))
+    }
+
+    /// Whether an agent has stopped responding and is not unreachable yet.
+    pub(in super::super) fn is_suspect(&self, agent: &Agent) -> bool {
+        match agent.state {
+            AgentState::Recovering { since, .. } => since + self.patience() <= self.out.now,
+            _ => agent.is_missing(),
+        }
+    }
+
+    /// Schedules a review, because an agent has gone missing.
+    pub(in super::super) fn review_agents_soon(&mut self) {
+        if self.config.detection != Detection::default() && self.detector.next_review.is_none() {
+            let at = self.out.now + REVIEW_INTERVAL;
+            self.detector.next_review = Some(at);
+            self.timers.set(at, Timer::ReviewAgents);
+        }
+    }
+
+    pub(in super::super) fn on_review_agents(&mut self) {
+        let now = self.out.now;
+        if self
+            .detector
+            .next_review
+            .take()
+            .is_some_and(|at| at + LATE < now)
+        {
+            self.detector.held_until = self.detector.held_until.max(now + FAST_PATIENCE);
+        }
+        if self.config.detection.is_fast {
+            for id in self.overdue_agents() {
+                self.give_up_agent(&id);
+            }
+        }
+        if self.config.detection.announces {
+            self.announce_suspects();
+        }
+        if self.detector.partition.is_some() || self.agents.values().any(Agent::is_missing) {
+            self.review_agents_soon();
+        }
+    }
+
+    /// The agents to give up now.
+    fn overdue_agents(&mut self) -> Vec<AgentId> {
+        let now = self.out.now;
+        let limit = self.review_partition();
+        let deadlines = self
+            .agents
+            .values()
+            .filter_map(|a| Some((a.deadline()?, &a.id)));
+        let mut overdue: Vec<_> = deadlines.filter(|(at, _)| *at <= now).collect();
+        overdue.sort_unstable();
+        overdue
+            .into_iter()
+            .take(limit)
+            .map(|(_, id)| id.clone())
+            .collect()
+    }
+
+    /// Updates the state of the partition, and returns how many agents may be given up now.
+    fn review_partition(&mut self) -> usize {
+        let now = self.out.now;
+        let counts = |agent: &&Agent| !matches!(agent.state, AgentState::Unreachable { .. });
+        let n_agents = self.agents.values().filter(counts).count();
+        let n_missing = self.agents.values().filter(|a| a.is_missing()).count();
+        let before = self.detector.partition.take();
+        if !is_partition(n_missing, n_agents) {
+            if before.is_some() {
+                self.detector.held_until = now + self.config.agent_timeout;
+            }
+            return if now < self.detector.held_until {
+                0
+            } else {
+                usize::MAX
+            };
+        }
+        // After a failover, all agents are missing for a moment.
+        if before.is_none() && self.started_at + FAST_PATIENCE < now {
+            let message = format!(
+                "{n_missing} of {n_agents} agents do not respond; their tasks are not replaced for {}",
+                span(now, now + PARTITION_WAIT)
+            );
+            self.out
+                .publish("partition-suspected", About::default(), message);
+        }
+        let release_at = before.map_or_else(|| now + PARTITION_WAIT, |before| before.release_at);
+        let releases = release_at <= now;
+        self.detector.partition = Some(Partition {
+            n_missing,
+            n_agents,
+            release_at: if releases {
+                now + PARTITION_PACE
+            } else {
+                release_at
+            },
+        });
+        if releases { n_agents.div_ceil(100) } else { 0 }
+    }
+
+    /// Sends each framework the suspect agents that run its tasks, if they have changed.
+    fn announce_suspects(&mut self) {
+        let mut current = BTreeMap::<ConnId, BTreeSet<AgentId>>::new();
+        for agent in self.agents.values().filter(|agent| self.is_suspect(agent)) {
+            let frameworks: BTreeSet<_> = match agent.state {
+                // A new leader does not know yet whose tasks it runs.
+                AgentState::Recovering { .. } => self.frameworks.keys().collect(),
+                _ => agent.tasks.iter().map(|(framework, _)| framework).collect(),
+            };
+            let conns = frameworks
+                .into_iter()
+                .filter_map(|id| self.frameworks.get(id)?.conn());
+            for conn in conns {
+                current.entry(conn).or_default().insert(agent.id.clone());
+            }
+        }
+        for conn in self.framework_conns.keys() {
+            let suspects = current.get(conn);
+            if suspects != self.detector.announced.get(conn) {
+                let agent_ids = suspects.into_iter().flatten().map(Into::into).collect();
+                let mut event = event_of(scheduler::event::Type::Heartbeat);
+                event.suspect_agents =
+                    Some(Box::new(scheduler::event::SuspectAgents { agent_ids }));
+                self.out.send_framework(*conn, event);
+            }
+        }
+        self.detector.announced = current;
+    }
+
+    /// Why an agent is suspect, and when its tasks will be replaced.
+    pub(in super::super) fn why_suspect(&self, agent: &Agent) -> Option<String> {
+        if !self.is_suspect(agent) {
+            return None;
+        }
+        let now = self.out.now;
+        let cause = match agent.state {
+            AgentState::Disconnected { .. } => "disconnected",
+            AgentState::Recovering { .. } => "has not reconnected to the new leader",
+            AgentState::Registered { .. } | AgentState::Unreachable { .. } => {
+                "does not answer pings"
+            }
+        };
+        if let Some(partition) = self.detector.partition {
+            let Partition {
+                n_missing,
+                n_agents,
+                release_at,
+            } = partition;
+            return Some(format!(
+                "{cause}; {n_missing} of {n_agents} agents are missing, which suggests a network \
+                 partition, so none becomes unreachable for {}; if the machine is lost, run `allot \
+                 node remove`",
+                span(now, release_at)
+            ));
+        }
+        let heard = || {
+            Some(
+                self.agent_conns
+                    .get(&agent.session()?)?
+                    .as_ref()?
+                    .last_heard,
+            )
+        };
+        let deadline = agent
+            .deadline()
+            .or_else(|| Some(heard()? + self.config.agent_timeout))?;
+        let left = span(now, deadline.max(self.detector.held_until));
+        Some(format!("{cause}; it counts as unreachable in {left}"))
+    }
+}

@@ -1,0 +1,156 @@
+//! Records issued certificates, and retires a CA once its holders have renewed.
+
+use std::time::Duration;
+
+use allotment_client::channel::endpoint;
+use allotment_proto::allot;
+use allotment_proto::allot::change_access_request::Change;
+use allotment_proto::allot::masters_client::MastersClient;
+use allotment_security::Kind;
+use futures_util::future::join_all;
+use tonic::Status;
+
+use super::super::grpc::mismatch;
+use super::AccessService;
+use crate::access::rotation::{Census, Issued, PREFIX};
+use crate::access::{Access, NAMESPACE};
+use crate::core::{Reply, Request as Asked};
+
+/// How long another master has to confirm the current CA.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl AccessService {
+    /// Records a certificate that the signing CA of `access` has just issued.
+    pub(super) async fn record_issued(
+        &self,
+        access: &Access,
+        (kind, name): &(Kind, String),
+        machine: Option<&str>,
+    ) {
+        // Masters are asked directly.
+        let Some(authority) = access
+            .authorities()
+            .first()
+            .filter(|_| *kind != Kind::Master)
+        else {
+            return;
+        };
+        let issued = Issued::new(*kind, name, machine, &authority.id);
+        let operation = |key, value| allot::StoreOperation {
+            key,
+            value,
+            ..allot::StoreOperation::default()
+        };
+        let mut operations = vec![operation(issued.key(), Some(authority.id.clone().into()))];
+        if !issued.machine.is_empty() {
+            // The same client may have sent no machine before it was upgraded.
+            let unplaced = Issued::new(*kind, name, None, &authority.id);
+            operations.push(operation(unplaced.key(), None));
+        }
+        let mut recorded = self.commit_records(operations).await;
+        if !access.locked_out().is_empty() {
+            let readmitted = self.core.update(|access| Ok(((), access.readmit(&issued))));
+            recorded = recorded.and(readmitted.await);
+        }
+        // The token is spent by now, so the certificate is returned even without a record.
+        if let Err(status) = recorded {
+            tracing::warn!(
+                name,
+                reason = status.message(),
+                "cannot record a certificate"
+            );
+        }
+    }
+
+    async fn commit_records(&self, operations: Vec<allot::StoreOperation>) -> Result<(), Status> {
+        let commit = allot::StoreCommitRequest {
+            namespace: NAMESPACE.to_owned(),
+            operations,
+        };
+        self.core.ask(Asked::StoreCommit(commit)).await.map(drop)
+    }
+
+    /// The facts that a change needs about certificates: none, unless it retires a CA.
+    pub(super) async fn census_for(&self, change: &Change) -> Result<Census, Status> {
+        match change {
+            Change::Retire(_) | Change::ForceRetire(_) => self.census().await,
+            _ => Ok(Census::default()),
+        }
+    }
+
+    /// The holders of old certificates, followed by the components that are locked out.
+    pub(super) async fn holders(&self, access: &Access) -> Result<Vec<allot::HolderView>, Status> {
+        let mut holders = match access.authorities() {
+            [] | [_] => Vec::new(),
+            _ => access.holders(&self.census().await?),
+        };
+        holders.extend_from_slice(access.locked_out());
+        Ok(holders)
+    }
+
+    async fn census(&self) -> Result<Census, Status> {
+        let list = allot::StoreListRequest {
+            namespace: NAMESPACE.to_owned(),
+            prefix: PREFIX.to_owned(),
+        };
+        let entries = self.core.ask(Asked::StoreList(list)).await?;
+        let agents = self.core.ask(Asked::ListAgents).await?;
+        let (Reply::Entries(entries), Reply::Agents(agents)) = (entries, agents) else {
+            return Err(mismatch());
+        };
+        let issued = entries.iter();
+        let agents = agents.into_iter();
+        Ok(Census {
+            issued: issued
+                .filter_map(|(key, entry)| Issued::parse(key, &entry.value))
+                .collect(),
+            agents: agents
+                .filter_map(|agent| Some((agent.certificate?, agent.hostname)))
+                .collect(),
+            stale_masters: self.stale_masters().await,
+        })
+    }
+
+    /// A master renews its certificate as soon as it sees a new CA in the table.
+    async fn stale_masters(&self) -> Vec<String> {
+        let current = self.security.published().access.fingerprints();
+        // This master comes first.
+        let others = self
+            .view
+            .borrow()
+            .masters
+            .get(1..)
+            .unwrap_or_default()
+            .to_vec();
+        let mut asked = Vec::new();
+        for master in &others {
+            asked.push(tokio::time::timeout(
+                CONFIRM_TIMEOUT,
+                self.signing_ca_of(master),
+            ));
+        }
+        let answers = others.iter().zip(join_all(asked).await);
+        let stale =
+            answers.filter(|(_, ca)| ca.as_ref().ok().and_then(Option::as_ref) != current.first());
+        stale.map(|(master, _)| master.clone()).collect()
+    }
+
+    async fn signing_ca_of(&self, master: &str) -> Option<String> {
+        let url = format!("http://{master}");
+        let endpoint = endpoint(&url, CONFIRM_TIMEOUT, CONFIRM_TIMEOUT).ok()?;
+        let channel = self.security.certificates.connect(&endpoint, Kind::Master);
+        let mut client = MastersClient::new(channel.await.ok()?);
+        let answer = client.get_leader(allot::GetLeaderRequest::default()).await;
+        answer.ok()?.into_inner().authorities.into_iter().next()
+    }
+}
+
+/// Applies the part of a change that concerns the holders of certificates.
+pub(super) fn prepare(access: &mut Access, change: &Change, census: &Census) -> Result<(), Status> {
+    let prepared = match change {
+        Change::Retire(id) => access.prepare_retirement(id, false, census),
+        Change::ForceRetire(id) => access.prepare_retirement(id, true, census),
+        _ => Ok(()),
+    };
+    prepared.map_err(Status::failed_precondition)
+}

@@ -1,0 +1,82 @@
+//! Drains requests before a master stops, so that every client knows the outcome of its request.
+//!
+//! Requests that were admitted are answered before the master resigns. Later ones are rejected
+//! without effect, so clients can repeat them at the next leader.
+
+use std::sync::Arc;
+
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Serving,
+    Draining,
+    Ended,
+}
+
+/// Shared by the services and by the code that stops the master.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Handover {
+    phase: watch::Sender<Phase>,
+    in_flight: Arc<RwLock<()>>,
+}
+
+impl Handover {
+    /// Admits a request until the guard is dropped. Returns `None` once the handover has begun.
+    pub(super) fn admit(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        let admitted = self.in_flight.try_read().ok()?;
+        (!self.has_begun()).then_some(admitted)
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        *self.phase.borrow() != Phase::Serving
+    }
+
+    pub(super) async fn begun(&self) {
+        // The sender is in `self`, so the wait cannot fail.
+        let _ = self
+            .phase
+            .subscribe()
+            .wait_for(|phase| *phase != Phase::Serving)
+            .await;
+    }
+
+    pub(super) async fn ended(&self) {
+        let _ = self
+            .phase
+            .subscribe()
+            .wait_for(|phase| *phase == Phase::Ended)
+            .await;
+    }
+
+    /// Stops admitting requests, and waits for those in flight.
+    pub(super) async fn drain(&self) {
+        self.phase.send_replace(Phase::Draining);
+        drop(self.in_flight.write().await);
+    }
+
+    /// Releases the clients that wait here for a leader, because the server is about to close.
+    pub(super) fn end(&self) {
+        self.phase.send_replace(Phase::Ended);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn draining_waits_for_admitted_requests_and_rejects_new_ones() {
+        let handover = Handover::default();
+        let admitted = handover.admit().unwrap();
+        let mut draining = Box::pin(handover.drain());
+        assert!((&mut draining).now_or_never().is_none());
+        assert!(handover.admit().is_none());
+        drop(admitted);
+        draining.await;
+        assert!(handover.admit().is_none());
+    }
+}
