@@ -35,6 +35,8 @@ pub(crate) fn command(args: &[&str]) -> Command {
     }
     // Credentials of whoever runs the tests are none of theirs.
     command.env("XDG_CONFIG_HOME", "/nowhere");
+    // Tests reuse ports, so commands remember no masters unless a test gives them a cache.
+    command.env("XDG_CACHE_HOME", "/dev/null");
     command
 }
 

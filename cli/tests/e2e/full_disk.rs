@@ -12,8 +12,12 @@ pub(crate) struct Disk<'a>(&'a Path);
 
 impl<'a> Disk<'a> {
     pub(crate) fn mount(at: &'a Path) -> Self {
+        Self::mount_mib(at, 1)
+    }
+
+    pub(crate) fn mount_mib(at: &'a Path, mib: u32) -> Self {
         let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "size=1m", "tmpfs"])
+            .args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"])
             .arg(at)
             .status();
         assert!(mounted.unwrap().success());
@@ -41,7 +45,13 @@ fn who_started_a_task_hears_that_its_disk_was_full() {
     let mut master = Process::start(&["master", "--port=0", "--data", text(&data)]);
     let url = master.ready("master");
     let at = ["--port=0", "--master", &url];
-    let resources = ["--resources", "cpus:1;mem:256", "--work-dir", text(&work)];
+    // Offers do not pause, as if the disk filled just after each launch.
+    let resources = [
+        "--resources=cpus:1;mem:256",
+        "--min-free-disk=0",
+        "--work-dir",
+        text(&work),
+    ];
     let mut agent = Process::start(&[&["agent"], &at[..], &resources[..]].concat());
     agent.ready("agent");
     let queue = folder.path().join("batch");

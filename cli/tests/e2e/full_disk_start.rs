@@ -13,13 +13,13 @@ use crate::framework::{Framework, endless};
 use crate::full_disk::Disk;
 
 /// Takes every page that is left.
-fn fill(folder: &Path) {
+pub(crate) fn fill(folder: &Path) {
     let mut filler = std::fs::File::create(folder.join("filler")).unwrap();
     while filler.write_all(&[0; 4096]).is_ok() {}
     while filler.write_all(&[0]).is_ok() {}
 }
 
-fn free(folder: &Path) {
+pub(crate) fn free(folder: &Path) {
     std::fs::remove_file(folder.join("filler")).unwrap();
 }
 

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod accounting;
+mod agent_failure;
 mod apps;
 mod bad_input;
 mod balancer;
@@ -12,6 +13,8 @@ mod batch;
 mod common;
 mod condor;
 mod demo;
+mod disk_loss;
+mod doctor;
 mod exec;
 mod executors;
 mod faults;
@@ -24,6 +27,7 @@ mod images;
 mod jobs;
 mod local;
 mod masters;
+mod membership;
 mod nonroot;
 mod offers;
 mod operations;
@@ -34,9 +38,11 @@ mod pods;
 mod regions;
 mod released;
 mod restarts;
+mod rotation;
 mod run;
 mod secured;
 mod sharing;
+mod site;
 mod spark;
 mod standby;
 mod terminal;

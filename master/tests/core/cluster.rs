@@ -12,7 +12,7 @@ use std::time::Duration;
 use allotment_allocator::{Drf, Settings};
 use allotment_master::core::registry::{Registry, StoreRecord};
 use allotment_master::core::{
-    ConnId, Core, CoreConfig, Effect, Input, Refusal, Reply, Request, RequestId,
+    ConnId, Core, CoreConfig, Detection, Effect, Input, Refusal, Reply, Request, RequestId,
 };
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::allot::master_message::Message;
@@ -27,6 +27,7 @@ pub(crate) use agents::record;
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 pub(crate) struct Cluster {
+    detection: Detection,
     module: Settings,
     pub(crate) core: Core,
     pub(crate) now: Timestamp,
@@ -139,16 +140,22 @@ fn core(
     registry: Registry,
     module: Settings,
     preempt_after: Option<Duration>,
+    detection: Detection,
 ) -> Core {
+    let mut timeouts = allotment_master::Config::default();
+    if detection.is_fast {
+        timeouts.detect_fast();
+    }
     let config = CoreConfig {
         info: mesos::MasterInfo {
             id: format!("m{run}"),
             ..Default::default()
         },
         heartbeat_interval: 15 * SECOND,
-        agent_ping_interval: 15 * SECOND,
-        agent_ping_misses: 5,
-        agent_timeout: 75 * SECOND,
+        agent_ping_interval: timeouts.agent_ping_interval,
+        agent_ping_misses: timeouts.agent_ping_misses,
+        agent_timeout: timeouts.agent_timeout,
+        detection,
         offer_timeout: 300 * SECOND,
         allocation_coalesce: Duration::from_millis(1),
         allocation_interval: SECOND,
@@ -166,7 +173,25 @@ impl Cluster {
     pub(crate) fn that_preempts(after: Duration) -> Self {
         let mut cluster = Self::new();
         let module = Settings::default();
-        cluster.core = core(1, cluster.now, Registry::default(), module, Some(after));
+        cluster.core = core(
+            1,
+            cluster.now,
+            Registry::default(),
+            module,
+            Some(after),
+            cluster.detection,
+        );
+        cluster
+    }
+
+    /// A master with fast failure detection.
+    pub(crate) fn that_detects_fast() -> Self {
+        let mut cluster = Self::new();
+        cluster.detection = Detection {
+            announces: true,
+            is_fast: true,
+        };
+        cluster.master_restarts();
         cluster
     }
 
@@ -174,7 +199,15 @@ impl Cluster {
     pub(crate) fn with_module(module: Settings) -> Self {
         let now = Timestamp::from_secs(1_000_000);
         Self {
-            core: core(1, now, Registry::default(), module.clone(), None),
+            core: core(
+                1,
+                now,
+                Registry::default(),
+                module.clone(),
+                None,
+                Detection::default(),
+            ),
+            detection: Detection::default(),
             module,
             now,
             registry: Registry::default(),
@@ -195,7 +228,14 @@ impl Cluster {
     pub(crate) fn master_restarts(&mut self) {
         self.run += 1;
         let registry = self.registry.clone();
-        self.core = core(self.run, self.now, registry, self.module.clone(), None);
+        self.core = core(
+            self.run,
+            self.now,
+            registry,
+            self.module.clone(),
+            None,
+            self.detection,
+        );
         self.framework_inbox.clear();
         self.agent_inbox.clear();
     }

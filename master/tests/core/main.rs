@@ -9,6 +9,7 @@ mod accounting;
 mod agents;
 mod cluster;
 mod demand;
+mod detection;
 mod executors;
 mod frameworks;
 mod gone;
