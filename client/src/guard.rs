@@ -26,6 +26,8 @@ const KEPT: Duration = Duration::from_secs(60);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two tries to reach a master.
 const PAUSE: Duration = Duration::from_millis(200);
+/// How often a question is repeated because the leader changed, before the caller gets an error.
+const HANDOVER_RETRIES: u32 = 10;
 /// The most callers that are known at the same time.
 const KNOWN_MAX: usize = 10_000;
 
@@ -168,9 +170,17 @@ async fn hear(
         }
     };
     let hearing = async {
+        let mut retries = HANDOVER_RETRIES;
         loop {
             let heard = match leader_known_to(&credentials).await {
-                Ok(leader) => AccessClient::new(leader).identify(request.clone()).await,
+                Ok(leader) => match AccessClient::new(leader).identify(request.clone()).await {
+                    Err(status) if retries > 0 && is_handover(&status) => {
+                        retries -= 1;
+                        tokio::time::sleep(PAUSE).await;
+                        continue;
+                    }
+                    heard => heard,
+                },
                 Err(reason) => Err(Status::unavailable(reason)),
             };
             let ended = match heard {
@@ -211,6 +221,15 @@ async fn hear(
         () = unwanted => {}
         () = hearing => {}
     }
+}
+
+/// Whether a master that has just been the leader rejected a call or closed its connection.
+fn is_handover(status: &Status) -> bool {
+    use Code::{Cancelled, FailedPrecondition, Unavailable, Unknown};
+    matches!(
+        status.code(),
+        FailedPrecondition | Unavailable | Cancelled | Unknown
+    )
 }
 
 fn said(view: allot::CallerView) -> Said {

@@ -254,6 +254,10 @@ fn agent(view: allot::AgentView) -> Agent {
         // Without an activity: a master that knows none.
         active: view.state == "registered"
             && view
+                .host
+                .as_ref()
+                .is_none_or(|host| host.disk_full.is_none())
+            && view
                 .activity
                 .as_deref()
                 .is_none_or(|activity| activity == "active"),

@@ -263,10 +263,19 @@ fn machines(reports: &[(String, &HostReport)]) -> Vec<Finding> {
                 .iter()
                 .map(|chain| host::dropping_chain(subject, chain)),
         );
-        mtus.extend(host::mtu(subject, report));
         disks.extend(host::disk(subject, report));
         by_mtu.extend(report.mtu.map(|mtu| (mtu, subject)));
     }
+    // One finding for all machines, because they usually share the MTU.
+    let smallest = reports
+        .iter()
+        .map(|(_, report)| *report)
+        .filter(|report| report.mtu.is_some());
+    mtus.extend(
+        smallest
+            .min_by_key(|report| report.mtu)
+            .and_then(|report| host::mtu(SUBJECT, report)),
+    );
     if by_mtu.len() > 1 {
         let each: Vec<_> = by_mtu
             .iter()

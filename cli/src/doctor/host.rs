@@ -87,7 +87,7 @@ pub(super) fn mtu(subject: &str, report: &HostReport) -> Option<Finding> {
     Some(Check("mtu", subject).found(
         Status::Warning,
         format!("the default route has MTU {mtu}, and bridge networks use {BRIDGE_MTU}"),
-        format!("allow ICMP \"fragmentation needed\" to this host, or use a CNI network with \"mtu\": {mtu}"),
+        format!("allow ICMP \"fragmentation needed\" in firewalls, or use a CNI network with \"mtu\": {mtu}"),
     ))
 }
 

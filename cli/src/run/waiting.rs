@@ -88,7 +88,11 @@ const REGISTERED: &str = "registered";
 /// Whether the master offers anything of this agent.
 fn is_offered(agent: &AgentView) -> bool {
     let rests = matches!(agent.activity(), "draining" | "drained" | "deactivated");
-    agent.state == REGISTERED && !rests
+    let is_full = agent
+        .host
+        .as_ref()
+        .is_some_and(|host| host.disk_full.is_some());
+    agent.state == REGISTERED && !rests && !is_full
 }
 
 struct Lack {

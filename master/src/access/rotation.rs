@@ -10,6 +10,9 @@ use super::{ADMIN, Access, fingerprint};
 
 /// The prefix of the keys of certificate records.
 pub const PREFIX: &str = "certificate/";
+/// How many machines are told apart for one principal. Clients choose these names, so without a
+/// limit one of them could fill the namespace.
+const MACHINES_MAX: usize = 32;
 /// How many holders an error names.
 const NAMED_MAX: usize = 20;
 /// How many locked-out components the table remembers; it is one value of the store.
@@ -44,6 +47,26 @@ impl Issued {
     /// Its key in the store. The value is the id of the CA.
     pub fn key(&self) -> String {
         format!("{PREFIX}{}/{}/{}", self.kind, self.name, self.machine)
+    }
+
+    /// The same record without a machine. Its key is the prefix of all the principal's records.
+    #[must_use]
+    pub fn unplaced(&self) -> Self {
+        Self {
+            machine: String::new(),
+            ..self.clone()
+        }
+    }
+
+    /// Drops the machine if the principal's `existing` records leave no room for another.
+    #[must_use]
+    pub fn bounded(self, existing: &[Self]) -> Self {
+        let is_known = existing.iter().any(|other| other.machine == self.machine);
+        if is_known || existing.len() < MACHINES_MAX {
+            self
+        } else {
+            self.unplaced()
+        }
     }
 
     /// Reads an entry of the store.
@@ -272,6 +295,14 @@ mod tests {
         let holders = rotated(false).holders(&census);
         assert_eq!(names(&holders), ["one-a1", "services", "user1"]);
         assert_eq!(names(&rotated(true).holders(&census)), ["one-a1"]);
+    }
+
+    #[test]
+    fn one_principal_cannot_add_records_without_limit() {
+        let on = |n: usize| Issued::new(Kind::User, "user1", Some(&format!("m{n}")), "ca");
+        let existing: Vec<_> = (0..MACHINES_MAX).map(on).collect();
+        assert_eq!(on(3).bounded(&existing), on(3));
+        assert_eq!(on(99).bounded(&existing).key(), "certificate/user/user1/");
     }
 
     #[test]

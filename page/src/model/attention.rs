@@ -63,11 +63,6 @@ pub(crate) fn of_agent(agent: &AgentRow) -> Option<Concern> {
             "Its disk is full, so it gets no new tasks.",
             "Free space in its work directory. Offers resume automatically.",
         ),
-        "silent" => (
-            "It does not answer, and is not offered until it does.",
-            LOOK,
-        ),
-        "disconnected" => ("Its connection broke; its tasks may go on.", LOOK),
         "recovering" => (
             "It has not come back since this master began to lead.",
             LOOK,

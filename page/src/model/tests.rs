@@ -131,7 +131,7 @@ fn many_agents_with_one_trouble_are_one_row_and_none_is_hidden_on_the_map() {
     all[..40]
         .iter_mut()
         .for_each(|agent| agent.activity = "drained");
-    all[7777].state = "silent";
+    all[7777].condition = Some("suspect");
     let concerns = attention::of_cluster(&summary(&[]), &all, &[], &of_eng());
     let folded = attention::folded(concerns);
     assert_eq!(folded["total"], 41);
@@ -139,7 +139,7 @@ fn many_agents_with_one_trouble_are_one_row_and_none_is_hidden_on_the_map() {
     assert_eq!(folded["rows"][1]["more"], 39);
     let map = agents::map(&all);
     let cells = map["cells"].as_array().unwrap();
-    assert!(cells.len() <= 600 && cells.iter().any(|cell| cell["state"] == "silent"));
+    assert!(cells.len() <= 600 && cells.iter().any(|cell| cell["state"] == "suspect"));
 }
 
 #[test]

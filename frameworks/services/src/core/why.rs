@@ -286,7 +286,7 @@ impl Core {
                     .to_owned(),
                 n => format!(
                     "none of the {n} agents of the cluster can be used: they are out of reach, \
-                     deactivated or drained; `allot node list` tells which"
+                     deactivated, drained or out of disk space; `allot node list` tells which"
                 ),
             });
             let brief = Brief::new(

@@ -36,18 +36,7 @@ impl AccessService {
             return;
         };
         let issued = Issued::new(*kind, name, machine, &authority.id);
-        let operation = |key, value| allot::StoreOperation {
-            key,
-            value,
-            ..allot::StoreOperation::default()
-        };
-        let mut operations = vec![operation(issued.key(), Some(authority.id.clone().into()))];
-        if !issued.machine.is_empty() {
-            // The same client may have sent no machine before it was upgraded.
-            let unplaced = Issued::new(*kind, name, None, &authority.id);
-            operations.push(operation(unplaced.key(), None));
-        }
-        let mut recorded = self.commit_records(operations).await;
+        let mut recorded = self.store_record(access, issued.clone()).await;
         if !access.locked_out().is_empty() {
             let readmitted = self.core.update(|access| Ok(((), access.readmit(&issued))));
             recorded = recorded.and(readmitted.await);
@@ -62,12 +51,43 @@ impl AccessService {
         }
     }
 
-    async fn commit_records(&self, operations: Vec<allot::StoreOperation>) -> Result<(), Status> {
+    /// Also deletes the principal's obsolete records: those of retired CAs, and the one from before
+    /// its client sent a machine.
+    async fn store_record(&self, access: &Access, issued: Issued) -> Result<(), Status> {
+        let is_current = |old: &Issued| {
+            !old.machine.is_empty() && access.authorities().iter().any(|ca| ca.id == old.authority)
+        };
+        let existing = self.records(issued.unplaced().key()).await?.into_iter();
+        let (current, obsolete): (Vec<_>, Vec<_>) = existing.partition(is_current);
+        let issued = issued.bounded(&current);
+        let operation = |key, value| allot::StoreOperation {
+            key,
+            value,
+            ..allot::StoreOperation::default()
+        };
+        let obsolete = obsolete
+            .iter()
+            .map(Issued::key)
+            .filter(|key| *key != issued.key());
+        let mut operations: Vec<_> = obsolete.map(|key| operation(key, None)).collect();
+        operations.push(operation(issued.key(), Some(issued.authority.into())));
         let commit = allot::StoreCommitRequest {
             namespace: NAMESPACE.to_owned(),
             operations,
         };
         self.core.ask(Asked::StoreCommit(commit)).await.map(drop)
+    }
+
+    async fn records(&self, prefix: String) -> Result<Vec<Issued>, Status> {
+        let namespace = NAMESPACE.to_owned();
+        let list = allot::StoreListRequest { namespace, prefix };
+        let Reply::Entries(entries) = self.core.ask(Asked::StoreList(list)).await? else {
+            return Err(mismatch());
+        };
+        let entries = entries.iter();
+        Ok(entries
+            .filter_map(|(key, entry)| Issued::parse(key, &entry.value))
+            .collect())
     }
 
     /// The facts that a change needs about certificates: none, unless it retires a CA.
@@ -89,21 +109,12 @@ impl AccessService {
     }
 
     async fn census(&self) -> Result<Census, Status> {
-        let list = allot::StoreListRequest {
-            namespace: NAMESPACE.to_owned(),
-            prefix: PREFIX.to_owned(),
-        };
-        let entries = self.core.ask(Asked::StoreList(list)).await?;
-        let agents = self.core.ask(Asked::ListAgents).await?;
-        let (Reply::Entries(entries), Reply::Agents(agents)) = (entries, agents) else {
+        let Reply::Agents(agents) = self.core.ask(Asked::ListAgents).await? else {
             return Err(mismatch());
         };
-        let issued = entries.iter();
         let agents = agents.into_iter();
         Ok(Census {
-            issued: issued
-                .filter_map(|(key, entry)| Issued::parse(key, &entry.value))
-                .collect(),
+            issued: self.records(PREFIX.to_owned()).await?,
             agents: agents
                 .filter_map(|agent| Some((agent.certificate?, agent.hostname)))
                 .collect(),
