@@ -30,6 +30,13 @@ pub(super) fn explain(asked: &Resources, wanted: &[Published], agents: &[AgentVi
                 let has_room = |agent: &&AgentView| lacks(asked, agent).is_empty();
                 let resting = agents.iter().filter(|agent| agent.state == REGISTERED);
                 match resting.clone().find(has_room) {
+                    Some(AgentView {
+                        hostname,
+                        reason: Some(reason),
+                        ..
+                    }) => {
+                        format!("{asks}: agent {hostname} is not offered: {reason}")
+                    }
                     Some(agent) => format!(
                         "{asks}: agent {} has room and is {}; `allot node activate {}` lets it be \
                          offered again",
