@@ -90,11 +90,19 @@ pub struct Found {
 pub async fn find<S: Seeker>(seeker: &mut S, url: &str) -> Result<Found, S::Error> {
     let others = members::of(url);
     let others = others.filter(|known| known.masters() != [members::bare(url)]);
-    let (entry, channel) = match others {
-        Some(known) => enter(seeker, url, &known).await?,
+    let (entry, channel) = match &others {
+        Some(known) => enter(seeker, url, known).await?,
         None => (url.to_owned(), seeker.connect(url).await?),
     };
-    let found = find_through(seeker, &entry, channel).await?;
+    let found = match (find_through(seeker, &entry, channel).await, &others) {
+        // That master stopped while it was being asked.
+        (Err(Missed::Unanswered(error)), Some(known)) => {
+            let (entry, channel) = enter_other(seeker, &entry, known).await.ok_or(error)?;
+            find_through(seeker, &entry, channel).await
+        }
+        (found, _) => found,
+    };
+    let found = found.map_err(|(Missed::Unanswered(error) | Missed::Other(error))| error)?;
     if let Some(answer) = &found.answer {
         members::learn(url, answer);
     }
@@ -180,17 +188,23 @@ async fn enter_other<S: Seeker>(
     }
 }
 
+/// Why one master did not lead to the leader.
+enum Missed<E> {
+    Unanswered(E),
+    Other(E),
+}
+
 async fn find_through<S: Seeker>(
     seeker: &mut S,
     url: &str,
     channel: Channel,
-) -> Result<Found, S::Error> {
+) -> Result<Found, Missed<S::Error>> {
     let mut unlike = None;
     for _ in 0..S::ASKED_MAX {
         let asked = ask(&channel, WAIT, S::ANSWER_TIMEOUT, unlike.clone()).await;
-        let answer = asked.map_err(|why| seeker.unanswered(url, why))?;
+        let answer = asked.map_err(|why| Missed::Unanswered(seeker.unanswered(url, why)))?;
         if let Some(answer) = &answer {
-            seeker.hear(url, answer).await?;
+            seeker.hear(url, answer).await.map_err(Missed::Other)?;
         }
         let leader = match &answer {
             Some(answer) if !answer.here => answer.leader.clone(),
@@ -220,7 +234,7 @@ async fn find_through<S: Seeker>(
             _ => break,
         }
     }
-    Err(seeker.nobody(url))
+    Err(Missed::Other(seeker.nobody(url)))
 }
 
 /// The master at `url`, if it answers and leads, or is about to.

@@ -325,6 +325,7 @@ impl Masters for MastersService {
                 let _ = tokio::time::timeout(wait.min(super::RESIGN_GRACE), resigned).await;
             }
             tokio::select! {
+                biased;
                 view = decided(&self.handle.view, me, unlike, wait.min(WAIT_MAX)) => view,
                 () = self.handover.ended() => return Err(stopping()),
             }

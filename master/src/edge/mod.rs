@@ -573,8 +573,10 @@ impl Running {
         if !others || self.handle.inbox.send(ToReplica::Resign).await.is_err() {
             return;
         }
-        // With nobody who answers it leads to its end.
-        let _ = tokio::time::timeout(RESIGN_GRACE, view.wait_for(|view| !view.leading)).await;
+        // Clients that wait here are sent to the successor. Without one, it leads to its end.
+        let me = self.url.trim_start_matches("http://");
+        let succeeded = view.wait_for(|view| !view.leading && view.leader_seen_from(me).is_some());
+        let _ = tokio::time::timeout(RESIGN_GRACE, succeeded).await;
     }
 
     /// Returns only when the master ends by itself, with the reason.
