@@ -91,6 +91,12 @@ impl Agent {
                 .await?;
             enter(&mut lock(&self.books), &attachment);
             self.note(container)?;
+            let agent = self.clone();
+            blocking(move || {
+                agent.forward();
+                Ok(())
+            })
+            .await?;
             self.publish(container, subnet).await;
             if let Some(address) = attachment.address() {
                 self.serve(container, bound, address);

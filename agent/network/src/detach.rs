@@ -90,6 +90,12 @@ impl Agent {
         const PAUSE: Duration = Duration::from_secs(10);
         const TRIES: u32 = 6;
         let namespace = lock(&self.namespaces).remove(&container);
+        let (agent, exited) = (self.clone(), attachment.clone());
+        let withdraw = move || {
+            agent.stop_forwarding_for(&exited);
+            Ok(())
+        };
+        let _ = blocking(withdraw).await;
         let folders = self.settings.cni_plugin_dirs.clone();
         let try_once = async move |agent: &Self| {
             let namespace = namespace.as_ref().map(AsFd::as_fd);

@@ -7,6 +7,7 @@
 //!
 //! What is done:
 //! - [`networks`]: the networks of one agent; `attach`, `detach`, `resume` and `table` are parts of it.
+//! - `forwarding`: IP forwarding for containers alone.
 //! - `kernel`: namespaces, links, routes and nftables.
 //! - `ports`: sockets for what the kernel does not pass on.
 //! - [`apart`]: what of all this can be had without root.
@@ -20,6 +21,7 @@ mod attach;
 mod books;
 mod cni;
 mod detach;
+mod forwarding;
 mod kernel;
 mod names;
 pub mod networks;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Notify, OnceCell};
 use tokio::task::JoinError;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::books::Books;
 use crate::cni;
@@ -178,17 +178,10 @@ impl Agent {
         let start = start_of_search(self.store.folder());
         let subnet = kernel::take_subnet(&self.names, self.settings.pool, kept, start)?;
         self.store.write_subnet(subnet)?;
-        forward();
+        self.forward();
         self.change_table(subnet, |_| Change::Whole);
         info!(%subnet, link = self.names.agent(), "containers get addresses");
         Ok(subnet)
-    }
-}
-
-/// Packets between containers and everything else pass this machine.
-pub(crate) fn forward() {
-    if let Err(error) = kernel::forward() {
-        warn!(%error, "this machine may not forward packets: containers reach it alone");
     }
 }
 

@@ -8,7 +8,7 @@ use tracing::warn;
 
 use crate::books::{By, Record};
 use crate::kernel::{self, Rules};
-use crate::networks::{Agent, blocking, forward, lock};
+use crate::networks::{Agent, blocking, lock};
 use crate::ports::Bound;
 use crate::request::PortMapping;
 use crate::subnet::Subnet;
@@ -79,16 +79,23 @@ impl Agent {
         }
         let mut links = kernel::links(&self.names)?;
         links.retain(|link| !wanted.contains(link));
-        kernel::remove_links(&links)
+        kernel::remove_links(&links)?;
+        if wanted.is_empty()
+            && let Err(error) = self.stop_forwarding()
+        {
+            warn!(%error, "cannot disable IP forwarding again");
+        }
+        Ok(())
     }
 
     /// Links and rules of running containers have gone on without an agent; its sockets have not.
     async fn keep(self: &Arc<Self>, subnet: Subnet, live: Vec<(String, Record)>) {
         let agent = self.clone();
         let held = blocking(move || {
-            forward();
+            let held = kernel::hold_subnet(&agent.names, subnet);
+            agent.forward();
             agent.change_table(subnet, |_| Change::Whole);
-            kernel::hold_subnet(&agent.names, subnet)
+            held
         });
         if let Err(why) = held.await {
             warn!(%why, "containers may have lost their way out");

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tracing::warn;
@@ -22,7 +23,9 @@ pub(crate) struct Store {
 impl Store {
     pub(crate) fn open(folder: &Path) -> Result<Self, String> {
         let containers = folder.join("containers");
-        let made = fs::create_dir_all(&containers).and_then(|()| folder.canonicalize());
+        let made = fs::create_dir_all(&containers)
+            .and_then(|()| fs::set_permissions(folder, fs::Permissions::from_mode(0o700)))
+            .and_then(|()| folder.canonicalize());
         let folder = made.map_err(|error| {
             format!(
                 "cannot use the folder {} for networks: {error}",
@@ -99,6 +102,20 @@ impl Store {
         let file = self.folder.join("subnet");
         let written = fs::write(&file, format!("{subnet}\n"));
         written.map_err(|error| format!("cannot write {}: {error}", file.display()))
+    }
+
+    /// The network namespace and boot in which an agent enabled IP forwarding.
+    pub(crate) fn forwarding(&self) -> Option<String> {
+        fs::read_to_string(self.folder.join("forwarding")).ok()
+    }
+
+    pub(crate) fn write_forwarding(&self, instance: Option<&str>) -> io::Result<()> {
+        let file = self.folder.join("forwarding");
+        match instance {
+            Some(instance) if self.forwarding().as_deref() == Some(instance) => Ok(()),
+            Some(instance) => fs::write(file, instance),
+            None => fs::remove_file(file),
+        }
     }
 
     /// Where the search for free addresses goes on. Not knowing it costs nothing but an address

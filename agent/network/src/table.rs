@@ -28,7 +28,7 @@ pub(crate) struct Firewall {
     pub(crate) table: Netfilter,
     told: BTreeSet<String>,
     watched: Option<Served>,
-    has_left: bool,
+    pub(crate) has_left: bool,
 }
 
 impl Firewall {
@@ -125,6 +125,7 @@ impl Agent {
     }
 
     fn mend_table(&self, subnet: Subnet) {
+        self.mend_forwarding();
         let is_there = lock(&self.firewall).table.is_there(&self.names);
         if is_there == Ok(false) {
             info!("somebody removed the rules for containers; they are made anew");

@@ -166,7 +166,7 @@ fn the_table_is_what_its_page_says() {
         lines.sort();
         lines
     };
-    let found = site.machine.sh("nft list ruleset");
+    let found = site.machine.sh(&format!("nft list table ip {agent}"));
     assert_eq!(sorted(&found), sorted(&expected), "{found}");
     site.wait(networks.detach("web"));
     let found = site.machine.sh("nft list ruleset");

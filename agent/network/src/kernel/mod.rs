@@ -1,12 +1,13 @@
 //! What the kernel is told: namespaces, links, routes and rules.
 //!
 //! Most of it blocks. The agent's own links and rules are named by [`Names`]. Besides them only two
-//! things are changed: the machine's permission to forward packets, and the chain of `iptables` if
+//! things are changed: the machine's permission to forward packets with its [`Guard`], and the chain of `iptables` if
 //! that drops them.
 
 mod attributes;
 mod connections;
 mod firewalls;
+mod guard;
 mod links;
 mod namespace;
 mod netlink;
@@ -25,13 +26,14 @@ use std::time::Duration;
 use nix::errno::Errno;
 
 pub use firewalls::firewall_advice;
+pub(crate) use guard::Guard;
 pub(crate) use links::Link;
 use netlink::{Message, Socket};
 use tokio::sync::oneshot;
 pub(crate) use watch::Watch;
 
 use crate::books::Published;
-use crate::names::Names;
+use crate::names::{EVERY, Names};
 use crate::subnet::Subnet;
 
 /// Makes a namespace with loopback and, if asked for, a link to the machine.
@@ -100,7 +102,7 @@ pub(crate) fn hold_subnet(names: &Names, subnet: Subnet) -> Result<(), String> {
 /// Waits while another agent of this machine chooses its range.
 ///
 /// The kernel keeps such names for each network namespace, and drops them with their process.
-fn take_turns() -> Option<UnixListener> {
+pub(crate) fn take_turns() -> Option<UnixListener> {
     const WAIT: Duration = Duration::from_millis(2);
     const TRIES: u32 = 1000;
     let address = SocketAddr::from_abstract_name("allotment-network").ok()?;
@@ -113,13 +115,28 @@ fn take_turns() -> Option<UnixListener> {
     })
 }
 
-/// Lets the machine pass packets on between containers and everything else.
-pub(crate) fn forward() -> std::io::Result<()> {
-    const SETTING: &str = "/proc/sys/net/ipv4/ip_forward";
-    if std::fs::read_to_string(SETTING)?.trim() == "1" {
-        return Ok(());
-    }
-    std::fs::write(SETTING, "1")
+const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
+
+/// Whether the host forwards IPv4 packets.
+pub(crate) fn is_forwarding() -> std::io::Result<bool> {
+    Ok(std::fs::read_to_string(FORWARDING)?.trim() != "0")
+}
+
+pub(crate) fn set_forwarding(on: bool) -> std::io::Result<()> {
+    std::fs::write(FORWARDING, if on { "1" } else { "0" })
+}
+
+/// Identifies this network namespace in this boot, which is how long its settings last.
+pub(crate) fn instance() -> std::io::Result<String> {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+    let namespace = std::fs::read_link("/proc/thread-self/ns/net")?;
+    Ok(format!("{} {}", boot.trim(), namespace.display()))
+}
+
+/// Whether any agent of this host has a link.
+pub(crate) fn has_agent_links() -> Result<bool, Errno> {
+    let all = links::names(&mut Socket::route()?)?;
+    Ok(all.iter().any(|link| link.starts_with(EVERY)))
 }
 
 pub(crate) fn has_link(name: &str) -> bool {
@@ -176,7 +193,20 @@ impl Netfilter {
     }
 
     pub(crate) fn is_there(&mut self, names: &Names) -> Result<bool, Errno> {
-        match self.ask(|socket| socket.exchange(&[rules::question(names)])) {
+        self.has_table(rules::question(names))
+    }
+
+    /// Changes the table that limits forwarding, in one transaction.
+    pub(crate) fn change_guard(&mut self, change: &Guard<'_>) -> Result<(), Errno> {
+        self.ask(|socket| socket.request(&guard::messages(change)))
+    }
+
+    pub(crate) fn has_guard(&mut self) -> Result<bool, Errno> {
+        self.has_table(guard::question())
+    }
+
+    fn has_table(&mut self, question: Message) -> Result<bool, Errno> {
+        match self.ask(|socket| socket.exchange(&[question])) {
             Ok(_) => Ok(true),
             Err(Errno::ENOENT) => Ok(false),
             Err(error) => Err(error),

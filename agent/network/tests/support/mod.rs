@@ -147,7 +147,8 @@ impl Site {
         let machine = Namespace::new();
         let client = Namespace::new();
         machine.sh(&format!(
-            "echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter
+            "echo 0 > /proc/sys/net/ipv4/ip_forward
+             echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter
              echo 1 > /proc/sys/net/ipv4/conf/all/arp_ignore
              ip link add wire type veth peer name wire netns {}
              ip addr add {MACHINE}/24 dev wire

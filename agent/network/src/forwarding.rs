@@ -1,0 +1,92 @@
+//! IP forwarding: enabled for containers, and for nothing else.
+//!
+//! A host that already forwards is left alone. Otherwise the agent installs a [`Guard`] first, and
+//! records that it did, because a firewall reload can remove the table. The last agent to remove its
+//! links disables forwarding again. All functions block.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+
+use tracing::warn;
+
+use crate::books::By;
+use crate::cni::Attachment;
+use crate::kernel::{self, Guard};
+use crate::networks::{Agent, lock};
+
+impl Agent {
+    /// Lets the host forward the packets of all current containers.
+    pub(crate) fn forward(&self) {
+        if let Err(error) = self.try_forward() {
+            warn!(%error, "cannot set up IP forwarding: containers may reach only this host");
+        }
+    }
+
+    fn try_forward(&self) -> io::Result<()> {
+        let _alone = kernel::take_turns();
+        let mut firewall = lock(&self.firewall);
+        let is_on = kernel::is_forwarding()?;
+        let is_ours = !is_on || self.enabled_forwarding() || firewall.table.has_guard() == Ok(true);
+        if !is_ours || firewall.has_left {
+            return Ok(());
+        }
+        let plugged: Vec<Ipv4Addr> = lock(&self.books)
+            .records()
+            .flat_map(|(_, record)| match &record.by {
+                By::Plugins(attachment) => addresses(attachment),
+                By::Agent(_) => Vec::new(),
+            })
+            .collect();
+        firewall.table.change_guard(&Guard::Install(&plugged))?;
+        self.store.write_forwarding(Some(&kernel::instance()?))?;
+        if !is_on {
+            kernel::set_forwarding(true)?;
+        }
+        Ok(())
+    }
+
+    /// Restores the guard after a firewall reload.
+    pub(crate) fn mend_forwarding(&self) {
+        if self.enabled_forwarding() && lock(&self.firewall).table.has_guard() == Ok(false) {
+            self.forward();
+        }
+    }
+
+    /// A container of a CNI network has exited.
+    pub(crate) fn stop_forwarding_for(&self, attachment: &Attachment) {
+        for address in addresses(attachment) {
+            // Fails if there is no guard.
+            let _ = lock(&self.firewall)
+                .table
+                .change_guard(&Guard::Withdraw(address));
+        }
+    }
+
+    /// This agent has no links any more.
+    pub(crate) fn stop_forwarding(&self) -> io::Result<()> {
+        let _alone = kernel::take_turns();
+        let mut firewall = lock(&self.firewall);
+        if !self.enabled_forwarding() || kernel::has_agent_links()? {
+            return Ok(());
+        }
+        kernel::set_forwarding(false)?;
+        // A firewall reload may have removed it.
+        let _ = firewall.table.change_guard(&Guard::Remove);
+        self.store.write_forwarding(None)
+    }
+
+    /// Whether forwarding is on because of this agent or another one of this host.
+    fn enabled_forwarding(&self) -> bool {
+        let recorded = self.store.forwarding();
+        recorded.is_some_and(|recorded| kernel::instance().is_ok_and(|now| now == recorded))
+    }
+}
+
+fn addresses(attachment: &Attachment) -> Vec<Ipv4Addr> {
+    let all = attachment.addresses().into_iter();
+    all.filter_map(|address| match address {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    })
+    .collect()
+}

@@ -1,0 +1,95 @@
+//! The nftables table that limits forwarding to containers. All agents of a host share it.
+//!
+//! ```text
+//! set plugged { type ipv4_addr; }
+//! chain forward { type filter hook forward priority filter;
+//!     iifname "allot*" accept
+//!     oifname "allot*" accept
+//!     ip saddr @plugged accept
+//!     ip daddr @plugged accept
+//!     drop
+//! }
+//! ```
+//!
+//! `plugged` has the addresses of containers in CNI networks, whose links have other names.
+
+use std::net::Ipv4Addr;
+
+use super::attributes::Attributes;
+use super::netlink::Message;
+use super::nft::{
+    Expression::*, Field, Hook, Register::First, Type, Verb, chain, message, rule, table,
+    transaction,
+};
+use super::numbers::*;
+use crate::names::EVERY;
+
+const TABLE: &str = "allot-forward";
+const CHAIN: &str = "forward";
+const PLUGGED: &str = "plugged";
+
+/// A change of the table.
+#[derive(Debug)]
+pub(crate) enum Guard<'a> {
+    /// Creates it if necessary, and lets these addresses pass in addition to other agents'.
+    Install(&'a [Ipv4Addr]),
+    Withdraw(Ipv4Addr),
+    Remove,
+}
+
+pub(super) fn question() -> Message {
+    message(Verb::GetTable, &table(TABLE))
+}
+
+pub(super) fn messages(change: &Guard<'_>) -> Vec<Message> {
+    transaction(match change {
+        Guard::Install(addresses) => install(addresses),
+        Guard::Withdraw(address) => vec![element(Verb::DeleteElements, *address)],
+        Guard::Remove => vec![message(Verb::DeleteTable, &table(TABLE))],
+    })
+}
+
+fn install(addresses: &[Ipv4Addr]) -> Vec<Message> {
+    let set = table(TABLE)
+        .text(SET_NAME, PLUGGED)
+        .number(SET_FLAGS, 0)
+        .number(SET_KEY_TYPE, Type::Address as u32)
+        .number(SET_KEY_LEN, 4)
+        .number(SET_ID, 1);
+    let hook = Hook {
+        kind: "filter",
+        number: 2,
+        priority: 0,
+    };
+    let mut messages = vec![
+        message(Verb::NewTable, &table(TABLE)),
+        message(Verb::NewSet, &set),
+        chain(TABLE, CHAIN, hook),
+        // Without a handle, this deletes all rules of the chain.
+        message(Verb::DeleteRule, &table(TABLE).text(RULE_CHAIN, CHAIN)),
+    ];
+    let rules = [
+        vec![Load(Field::LinkIn, First), Begins(EVERY.into()), Accept],
+        vec![Load(Field::LinkOut, First), Begins(EVERY.into()), Accept],
+        vec![Load(Field::Source(4), First), IsIn(PLUGGED), Accept],
+        vec![Load(Field::Destination(4), First), IsIn(PLUGGED), Accept],
+        vec![Drop],
+    ];
+    messages.extend(rules.iter().map(|steps| rule(TABLE, CHAIN, steps)));
+    messages.extend(
+        addresses
+            .iter()
+            .map(|address| element(Verb::NewElements, *address)),
+    );
+    messages
+}
+
+fn element(verb: Verb, address: Ipv4Addr) -> Message {
+    let key = Attributes::default().bytes(DATA_VALUE, &address.octets());
+    let element = Attributes::default().nest(SET_ELEM_KEY, &key);
+    let list = table(TABLE).text(SET_ELEM_LIST_SET, PLUGGED).nest(
+        SET_ELEM_LIST_ELEMENTS,
+        &Attributes::list([element].into_iter()),
+    );
+    message(verb, &list)
+}
