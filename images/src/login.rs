@@ -78,6 +78,29 @@ impl DockerConfig {
         Ok(config)
     }
 
+    /// The same without credential helpers, which would answer with the agent's credentials.
+    pub(crate) fn without_helpers(self) -> Self {
+        Self {
+            auths: self.auths,
+            ..Self::default()
+        }
+    }
+
+    /// A hash of the credentials that it contains.
+    pub(crate) fn fingerprint(&self) -> String {
+        let entries = self.auths.iter().map(|(registry, entry)| {
+            let Entry {
+                auth,
+                username,
+                password,
+                identitytoken,
+            } = entry;
+            serde_json::json!([registry, auth, username, password, identitytoken])
+        });
+        let text = serde_json::Value::from_iter(entries).to_string();
+        crate::pull::digest_of(text.as_bytes())
+    }
+
     /// The credentials for a registry, from its helper, the common one, or the file itself.
     ///
     /// # Errors

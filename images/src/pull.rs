@@ -29,6 +29,9 @@ const AT_ONCE: usize = 3;
 /// Lists of lists are allowed, and end somewhere.
 const INDEXES_MAX: usize = 3;
 
+/// In [`Image::pulled_with`]: the agent's own credentials, if any, which all its tasks may use.
+const AGENT: &str = "agent";
+
 /// How far a pull is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Progress {
@@ -83,6 +86,8 @@ pub struct Images {
     unpacker: Unpacker,
     under_way: Arc<Mutex<BTreeMap<String, Arc<Pull>>>>,
     turns: Turns,
+    /// The fingerprint of the client's credentials.
+    credentials: String,
 }
 
 impl Images {
@@ -95,6 +100,7 @@ impl Images {
             unpacker: Unpacker::Own,
             under_way: Arc::default(),
             turns: Turns::default(),
+            credentials: AGENT.to_owned(),
         }
     }
 
@@ -107,7 +113,9 @@ impl Images {
     /// The same for somebody who has credentials of his own, and uses no others.
     #[must_use]
     pub fn with_login(&self, config: DockerConfig) -> Self {
+        let config = config.without_helpers();
         Self {
+            credentials: config.fingerprint(),
             client: Arc::new(self.client.with_logins(Logins::Given(config))),
             ..self.clone()
         }
@@ -124,19 +132,34 @@ impl Images {
             .under_way
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let pull = under_way.get(&name.to_string())?;
+        let pull = under_way.get(&self.key(name))?;
         Some(pull.progress.borrow().clone())
     }
 
-    /// The image of this name: what is here, unless `anew`, else what its registry has.
+    /// Only those with the same credentials share a pull.
+    fn key(&self, name: &Name) -> String {
+        format!("{name} {}", self.credentials)
+    }
+
+    fn may_use(&self, image: &Image) -> bool {
+        let mut known = image.pulled_with.iter();
+        known.any(|known| known == AGENT || *known == self.credentials)
+    }
+
+    /// The image of this name: what is here, unless `anew`, else what its registry has. An image that
+    /// came with other credentials is used only after the registry has accepted these.
     ///
     /// # Errors
     /// [`PullError`].
     pub async fn pull(&self, name: &Name, anew: bool) -> Result<Image, PullError> {
-        let key = name.to_string();
-        if !anew && let Some(image) = self.store.find(name.digest().unwrap_or(&key)) {
+        let text = name.to_string();
+        if !anew
+            && let Some(image) = self.store.find(name.digest().unwrap_or(&text))
+            && self.may_use(&image)
+        {
             return Ok(image);
         }
+        let key = self.key(name);
         let pull = {
             let mut under_way = self
                 .under_way
@@ -178,7 +201,10 @@ impl Images {
             why,
         };
         let config = manifest.config();
-        if let Some(image) = self.store.find(config.digest().as_ref()) {
+        // Any registry can put any digest into a manifest, so others must download the configuration.
+        if let Some(image) = self.store.find(config.digest().as_ref())
+            && self.may_use(&image)
+        {
             return self.keep(name, image);
         }
         let _pulling = self.store.pulling();
@@ -206,11 +232,13 @@ impl Images {
             bytes: layers.iter().map(|(_, bytes)| bytes).sum(),
             layers: layers.into_iter().rev().map(|(layer, _)| layer).collect(),
             process: Process::of(&read),
+            pulled_with: Vec::new(),
         };
         self.keep(name, image)
     }
 
-    fn keep(&self, name: &Name, image: Image) -> Result<Image, PullError> {
+    fn keep(&self, name: &Name, mut image: Image) -> Result<Image, PullError> {
+        image.pulled_with = vec![self.credentials.clone()];
         let kept = self.store.keep_image(image, &name.to_string());
         kept.map_err(|error| local(name, &error.to_string()))
     }

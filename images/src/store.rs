@@ -32,6 +32,9 @@ const UNSYNCED: &str = "unsynced";
 /// Longer lists of users are none.
 const TEXT_LEN_MAX: u64 = 4 << 20;
 
+/// Some registries issue new credentials every few hours.
+const CREDENTIALS_MAX: usize = 64;
+
 /// An image that is here whole.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
@@ -47,6 +50,10 @@ pub struct Image {
     pub process: Process,
     /// Bytes of its layers, shared ones included.
     pub bytes: u64,
+    /// Fingerprints of the credentials with which a registry served it, oldest first. Only their
+    /// holders get it from the cache.
+    #[serde(default)]
+    pub pulled_with: Vec<String>,
 }
 
 /// What a container needs to have an image as its root.
@@ -315,6 +322,13 @@ impl Store {
         let mut index = self.index();
         if let Some((known, _)) = index.images.get(&image.id) {
             image.names.clone_from(&known.names);
+            let earlier = known
+                .pulled_with
+                .iter()
+                .filter(|known| !image.pulled_with.contains(known));
+            let mut all: Vec<String> = earlier.chain(&image.pulled_with).cloned().collect();
+            all.drain(..all.len().saturating_sub(CREDENTIALS_MAX));
+            image.pulled_with = all;
         }
         image.names.retain(|known| known != name);
         image.names.push(name.to_owned());
@@ -512,6 +526,7 @@ mod tests {
             layers: layers.collect(),
             process: Process::default(),
             bytes: 10,
+            pulled_with: Vec::new(),
         };
         store.keep_image(image, &format!("name-{id}")).unwrap()
     }

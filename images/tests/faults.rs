@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use allotment_images::layer::Limits;
-use allotment_images::login::Logins;
+use allotment_images::login::{DockerConfig, Logins};
 use allotment_images::registry::Body;
 use allotment_images::store::Store;
 use allotment_images::{Images, Name, PullError, Registries, Web};
@@ -334,4 +334,49 @@ async fn many_who_ask_at_once_cause_one_pull() {
         "manifest, configuration, layer"
     );
     assert_eq!(images.progress(&name), None);
+}
+
+#[tokio::test]
+async fn a_cached_private_image_needs_credentials_that_its_registry_accepts() {
+    if !is_root() {
+        return;
+    }
+    let (folder, heard) = (tempfile::tempdir().unwrap(), Heard::default());
+    let web = web(
+        &heard,
+        Box::new(|url, who| {
+            if url.contains("copycat.example") {
+                // It knows the digests, but has no blob.
+                return url.contains("/blobs/").then(|| status(404, &[]));
+            }
+            // `a:secret` and `c:secret`.
+            let is_known = matches!(who, Some("Basic YTpzZWNyZXQ=" | "Basic YzpzZWNyZXQ="));
+            (!is_known).then(|| status(401, &[("www-authenticate", "Basic realm=\"r\"")]))
+        }),
+    );
+    let agent = images(web, folder.path(), Registries::default());
+    let team = |user: &str| {
+        let config =
+            format!(r#"{{"auths":{{"reg.example":{{"username":"{user}","password":"secret"}}}}}}"#);
+        agent.with_login(DockerConfig::parse(&config).unwrap())
+    };
+    let image = team("a").pull(&name(), false).await.unwrap();
+    let by_digest = format!("reg.example/app@{}", image.digest);
+    for other in [agent.clone(), team("b")] {
+        for name in ["reg.example/app:1", &by_digest, "copycat.example/app:1"] {
+            assert!(
+                other.pull(&name.parse().unwrap(), false).await.is_err(),
+                "{name}"
+            );
+        }
+    }
+    assert_eq!(
+        team("c").pull(&name(), false).await.unwrap().layers,
+        image.layers
+    );
+    heard.lock().unwrap().clear();
+    for user in ["a", "c"] {
+        team(user).pull(&name(), false).await.unwrap();
+    }
+    assert_eq!(*heard.lock().unwrap(), []);
 }
