@@ -34,10 +34,12 @@ const NGINX: &str = r"printf 'daemon off; user www-data; error_log stderr; pid /
 http { access_log off; server { listen 80; location / { return 200 hello; } } }' > /tmp/n.conf
 exec /usr/sbin/nginx -c /tmp/n.conf";
 const REDIS: &str = "exec /usr/bin/redis-server --bind 0.0.0.0 --protected-mode no --save ''";
-const POSTGRES: &str = "P=/usr/lib/postgresql/15/bin; \
-    $P/initdb -D /tmp/db --locale=C -A trust > /dev/null && \
-    printf 'host all all all trust\\n' >> /tmp/db/pg_hba.conf && \
-    exec $P/postgres -D /tmp/db -h 0.0.0.0 -k /tmp -c jit=off";
+/// Starts as root, like the official image's entrypoint.
+const POSTGRES: &str = "export P=/usr/lib/postgresql/15/bin D=$MESOS_SANDBOX/db; \
+    mkdir $D && /bin/busybox chown postgres:postgres $D && \
+    exec /bin/busybox su postgres -c '$P/initdb -D $D --locale=C -A trust > /dev/null && \
+    printf \"host all all all trust\\n\" >> $D/pg_hba.conf && \
+    exec $P/postgres -D $D -h 0.0.0.0 -k /tmp -c jit=off'";
 
 /// Ends with its test.
 struct Registry(Child);
@@ -95,6 +97,7 @@ fn serving(id: &str, line: &str, user: &str, (port, inside): (u32, u32)) -> Task
     task.resources.extend(resources_to_wire(&held, None));
     if let Some(command) = &mut task.command {
         command.user = Some(user.to_owned());
+        command.host_user = Some("allot-team-software".to_owned());
     }
     task
 }
@@ -156,7 +159,7 @@ fn servers_of_others_run_from_an_image_and_answer_on_their_ports() {
             .launch(vec![
                 serving("web", NGINX, "root", (31080, 80)),
                 serving("redis", REDIS, "www-data", (31379, 6379)),
-                serving("postgres", POSTGRES, "postgres", (31432, 5432)),
+                serving("postgres", POSTGRES, "root", (31432, 5432)),
             ])
             .await;
         for id in ["web", "redis", "postgres"] {

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::demand::Demands;
-use allotment_framework_sdk::{Config, Event, Scheduler, Update};
+use allotment_framework_sdk::{Call, Config, Event, Extras, Scheduler, Update};
 use allotment_proto::allot::{AttachStart, ListAgentsRequest, WhyRequest};
 use allotment_types::{Fixed, Role};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -105,6 +105,10 @@ pub(crate) struct Args {
     #[arg(long, short, value_name = "USER[:GROUP]")]
     user: Option<String>,
 
+    /// Access the agent's host as this account [default: you, or --user without --image]
+    #[arg(long, value_name = "ACCOUNT")]
+    host_user: Option<String>,
+
     /// Taken for Docker's sake: nothing is ever left
     #[arg(long, hide = true)]
     rm: bool,
@@ -128,7 +132,10 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
 
 async fn try_run(ctx: &Context, args: Args) -> anyhow::Result<u8> {
     let (role, interactive) = (args.role.clone(), args.interactive);
+    let (host_user, has_image) = (args.host_user.clone(), args.container.image.is_some());
     let (task, ports) = task::read(args)?;
+    // With an image, `--user` names a user of the image, which the host need not have.
+    let host_user = host_user.or_else(|| has_image.then(crate::roles::user));
     let config = Config {
         user: crate::roles::user(),
         roles: vec![role.clone()],
@@ -144,6 +151,7 @@ async fn try_run(ctx: &Context, args: Args) -> anyhow::Result<u8> {
         scheduler,
         once: Once::new(task, ports),
         role,
+        host_user,
         demands: Demands::default(),
         typing: Typing::new(interactive),
         progress: Progress::default(),
@@ -199,6 +207,7 @@ struct Job<'a> {
     scheduler: Scheduler,
     once: Once,
     role: Role,
+    host_user: Option<String>,
     demands: Demands,
     typing: Typing,
     progress: Progress,
@@ -317,7 +326,15 @@ impl Job<'_> {
         for place in self.once.reached() {
             note(&place);
         }
-        self.scheduler.call_all(calls).await?;
+        for call in calls {
+            let mut extras = Extras::default();
+            if let Call::Accept { tasks, .. } = &call {
+                for task in tasks {
+                    extras.task(&task.id).host_user.clone_from(&self.host_user);
+                }
+            }
+            self.scheduler.handle().call_with(call, extras).await?;
+        }
         if let Some((call, extras)) = self.demands.state(&self.role, self.once.demand()) {
             self.scheduler.handle().call_with(call, extras).await?;
         }

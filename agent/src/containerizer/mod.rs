@@ -27,6 +27,6 @@ pub(crate) use cpu_time::sample_cpu;
 pub use floor::run_floor;
 pub use launcher::launcher_main;
 pub use supervisor::process::LauncherError;
-pub(crate) use sys::act_as;
+pub(crate) use sys::{act_as, with_fs_user};
 pub use unpack::unpack_main;
 pub(crate) use usage::usage_below;

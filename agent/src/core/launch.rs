@@ -56,7 +56,8 @@ pub struct Launch {
     pub argv: Vec<String>,
     /// Its environment; of two of one name the later counts.
     pub environment: Vec<(String, String)>,
-    /// Who it runs as, where the agent may switch users.
+    /// Its effective host user; `None`: the agent's own. Without an image it runs as this account,
+    /// if the agent may switch users. The user inside an image is [`Image::user`].
     pub user: Option<String>,
     /// What to fetch before it starts.
     pub uris: Vec<Uri>,
@@ -366,11 +367,6 @@ fn lay_out(
             output_file: uri.output_file.clone(),
         })
         .collect();
-    // Under an image its own users are known; see `Image::user`.
-    let user = match &image {
-        Some(_) => "",
-        None => command.user.as_deref().unwrap_or(&framework.user),
-    };
     Ok(Launch {
         container: sandbox.container.clone(),
         sandbox,
@@ -378,7 +374,7 @@ fn lay_out(
         program,
         argv,
         environment,
-        user: (!user.is_empty()).then(|| user.to_owned()),
+        user: command.effective_host_user(framework).map(str::to_owned),
         uris,
         volumes,
         logs,

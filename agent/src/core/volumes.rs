@@ -150,6 +150,22 @@ pub(super) fn lend(
     Ok(())
 }
 
+impl Launch {
+    /// Has its persistent volumes mounted instead of linked into the sandbox.
+    ///
+    /// # Errors
+    /// What the task cannot have, to follow "asks for".
+    pub(crate) fn mount_volumes(&mut self, work_dir: &str) -> Result<(), String> {
+        let linked = std::mem::take(&mut self.volumes);
+        put_again(&mut self.confinement.volumes, (&linked, true), work_dir)?;
+        linked.iter().try_for_each(|volume| {
+            let place = format!("{work_dir}/{}", volume.folder);
+            self.confinement
+                .add_persistent(&volume.path, volume.read_only, place)
+        })
+    }
+}
+
 impl Core {
     pub(super) fn on_apply_resources(&mut self, apply: &allot::ApplyResources, step: &mut Step) {
         let held = &self.settings.resources;

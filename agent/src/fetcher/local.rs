@@ -1,15 +1,18 @@
 //! Files of this machine: copied as the task's user, who may have no more fetched than read.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::place::Partial;
-use super::{Switch, become_user, disk, too_large};
+use nix::errno::Errno;
+use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
+use nix::sys::statfs::{PROC_SUPER_MAGIC, fstatfs};
 
-/// Copies `source` and returns its length. Takes on `user` for good, so it needs a thread of its
-/// own.
+use super::place::Partial;
+use super::{Switch, disk, too_large, with_fs_user};
+
+/// Copies `source`, opened as `user`, and returns its length. Blocks.
 pub(super) fn copy(
     source: &Path,
     partial: Partial,
@@ -17,19 +20,34 @@ pub(super) fn copy(
     size_max: u64,
     user: Option<&Switch>,
 ) -> Result<u64, String> {
-    become_user(user)?;
-    // Not blocking: opening a pipe by mistake must not hold a fetch for ever.
-    let file = OpenOptions::new()
-        .read(true)
-        .custom_flags(nix::libc::O_NONBLOCK)
-        .open(source)
-        .map_err(|error| error.to_string())?;
+    let file = with_fs_user(user, || open(source))
+        .map_err(|errno| format!("cannot act as the task's user: {}", errno.desc()))??;
     let metadata = file.metadata().map_err(|error| error.to_string())?;
     if !metadata.is_file() {
         return Err("it is no regular file; name a file, or an archive of the folder".to_owned());
     }
     let mode = mode(metadata.mode(), executable);
     copy_open(file, partial, mode, size_max)
+}
+
+/// The kernel lets every thread of the agent into `/proc/self`, whatever its user, and from there
+/// to all files that the agent has open.
+fn open(source: &Path) -> Result<File, String> {
+    let in_proc = || "it is in /proc or its links form a loop; name a file on a disk".to_owned();
+    // Not blocking: opening a pipe by mistake must not hold a fetch for ever.
+    let how = OpenHow::new()
+        .flags(OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    match openat2(AT_FDCWD, source, how) {
+        Ok(file)
+            if fstatfs(&file).is_ok_and(|found| found.filesystem_type() == PROC_SUPER_MAGIC) =>
+        {
+            Err(in_proc())
+        }
+        Ok(file) => Ok(file.into()),
+        Err(Errno::ELOOP) => Err(in_proc()),
+        Err(errno) => Err(io::Error::from(errno).to_string()),
+    }
 }
 
 /// The mode of a copy: that of the original, and what is asked for.

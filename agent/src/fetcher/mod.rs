@@ -16,7 +16,8 @@ mod proxy;
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -24,7 +25,7 @@ use std::time::{Duration, SystemTime};
 use allotment_images::Web;
 use http_body_util::BodyExt;
 
-use super::containerizer::act_as;
+use super::containerizer::{act_as, with_fs_user};
 use super::core::launch::Uri;
 use cache::Cache;
 use download::Downloader;
@@ -97,8 +98,12 @@ impl Fetcher {
         sandbox: &Path,
         user: Option<&Switch>,
     ) -> Result<(), String> {
+        // The user may have no permission for the directories above the sandbox.
+        let opened =
+            File::open(sandbox).map_err(|error| format!("cannot open the sandbox: {error}"))?;
+        let sandbox = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
         for uri in uris {
-            self.fetch_one(uri, sandbox, user)
+            self.fetch_one(uri, &sandbox, user)
                 .await
                 .map_err(|reason| format!("cannot fetch {}: {reason}", uri.value))?;
         }
@@ -123,7 +128,14 @@ impl Fetcher {
             self.bring(uri, partial, uri.executable, user).await?;
             return match kind {
                 None => Ok(()),
-                Some(kind) => self.unpack(&target, kind, uri, sandbox, user).await,
+                Some(kind) => {
+                    // Not blocking: another task of the user may have put a pipe there.
+                    let mut how = File::options();
+                    how.read(true)
+                        .custom_flags(nix::libc::O_NONBLOCK | nix::libc::O_NOFOLLOW);
+                    let archive = as_user(user, || how.open(&target));
+                    self.unpack(archive, kind, uri, sandbox, user).await
+                }
             };
         }
         let key = (user.map(|(uid, ..)| *uid), uri.value.clone());
@@ -136,7 +148,10 @@ impl Fetcher {
             })
             .await?;
         match kind {
-            Some(kind) => self.unpack(&held.path, kind, uri, sandbox, user).await,
+            Some(kind) => {
+                self.unpack(File::open(&held.path), kind, uri, sandbox, user)
+                    .await
+            }
             None => self.copy_cached(&held.path, &target, uri, user).await,
         }
     }
@@ -178,14 +193,13 @@ impl Fetcher {
 
     async fn unpack(
         &self,
-        archive: &Path,
+        archive: io::Result<File>,
         kind: Kind,
         uri: &Uri,
         sandbox: &Path,
         user: Option<&Switch>,
     ) -> Result<(), String> {
-        // Opened as the agent, who may read the cache; unpacked as the user.
-        let archive = File::open(archive).map_err(|error| error.to_string())?;
+        let archive = archive.map_err(|error| error.to_string())?;
         let name = base_name(&uri.value).to_owned();
         let (sandbox, user) = (sandbox.to_owned(), user.cloned());
         let limits = Limits::of(self.settings.size_max);
@@ -284,6 +298,11 @@ fn become_user(user: Option<&Switch>) -> Result<(), String> {
     };
     act_as(*uid, *gid, groups)
         .map_err(|errno| format!("cannot act as the task's user: {}", errno.desc()))
+}
+
+/// Does `work` with the file permissions of the task's user.
+fn as_user<T>(user: Option<&Switch>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    with_fs_user(user, work)?
 }
 
 fn disk(error: &io::Error) -> String {

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
-use super::{Switch, disk};
+use super::{Switch, as_user, disk};
 use crate::core::launch::Uri;
 
 /// Where a file goes, relative to the sandbox.
@@ -56,46 +56,38 @@ pub(super) fn is_output(path: &Path) -> bool {
 pub(super) struct Partial {
     pub(super) file: File,
     path: PathBuf,
+    user: Option<Switch>,
     finished: bool,
 }
 
 impl Partial {
     /// Makes the file and the folders above it, all of them the user's.
     pub(super) fn create(path: &Path, user: Option<&Switch>) -> Result<Self, String> {
-        let own = |path: &Path| match user {
-            Some((uid, gid, _)) => std::os::unix::fs::lchown(path, Some(*uid), Some(*gid)),
-            None => Ok(()),
-        };
-        let made = (|| {
-            if let Some(folder) = path.parent()
-                && !folder.exists()
-            {
+        // As the user, whose other tasks and earlier archives can put links into the sandbox.
+        let made = as_user(user, || {
+            if let Some(folder) = path.parent() {
                 fs::create_dir_all(folder)?;
-                own(folder)?;
             }
-            // Nothing runs in this sandbox yet, but an archive before this file may have left a
-            // link in the way.
-            let file = OpenOptions::new()
+            OpenOptions::new()
                 .write(true)
                 .create(true)
                 .truncate(true)
                 .mode(0o600)
-                .custom_flags(nix::libc::O_NOFOLLOW)
-                .open(path)?;
-            own(path)?;
-            Ok(file)
-        })();
+                .custom_flags(nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK)
+                .open(path)
+        });
         Ok(Self {
             file: made.map_err(|error: io::Error| disk(&error))?,
             path: path.to_owned(),
+            user: user.cloned(),
             finished: false,
         })
     }
 
     /// It is whole and stays.
     pub(super) fn finish(mut self, mode: u32) -> Result<(), String> {
-        self.file
-            .set_permissions(fs::Permissions::from_mode(mode))
+        let mode = fs::Permissions::from_mode(mode);
+        as_user(self.user.as_ref(), || self.file.set_permissions(mode))
             .map_err(|error| disk(&error))?;
         self.finished = true;
         Ok(())
@@ -105,7 +97,7 @@ impl Partial {
 impl Drop for Partial {
     fn drop(&mut self) {
         if !self.finished {
-            let _ = fs::remove_file(&self.path);
+            let _ = as_user(self.user.as_ref(), || fs::remove_file(&self.path));
         }
     }
 }

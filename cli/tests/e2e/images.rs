@@ -74,6 +74,14 @@ fn a_command_runs_from_an_image_as_with_docker() {
         "echo a > /new/b; ls /new",
     ];
     assert_eq!(run(&written).ok(), "b\n");
+    let ids = |more: &[&str]| {
+        let map = ["--entrypoint=", "--", "cat", "/proc/self/uid_map"];
+        let map = run(&[more, &map].concat()).ok();
+        map.split_whitespace().take(2).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(ids(&["--user=33"]), "0 0");
+    assert_eq!(ids(&["--host-user=nobody"]), "0 65534");
+    assert_eq!(ids(&["--host-user=nobody", "--user=33"]), "33 65534");
 }
 
 #[test]

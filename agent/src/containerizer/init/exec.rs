@@ -12,6 +12,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::prctl;
+use nix::sys::stat::fstat;
 use nix::unistd::{Gid, Pid, Uid, fchown, getpid};
 
 use super::super::isolators::see_own_processes;
@@ -175,6 +176,15 @@ impl ExecInit {
             }
         };
         let [input, output, error] = &streams;
+        if let Some((uid, gid)) = owner {
+            // So that it may open `/dev/stdout` and the like.
+            let is_pipe = |stream: &&OwnedFd| {
+                fstat(stream).is_ok_and(|found| found.st_mode & libc::S_IFMT == libc::S_IFIFO)
+            };
+            for pipe in streams.iter().filter(is_pipe) {
+                let _ = fchown(pipe, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
+            }
+        }
         let given = if terminal {
             if let Some((uid, gid)) = owner {
                 // So that it may open its terminal by name.

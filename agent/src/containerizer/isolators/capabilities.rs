@@ -7,10 +7,14 @@ use super::super::protocol::messages::{Launch, SetUp};
 use super::super::sys;
 use super::{Host, Isolate, IsolationSpec};
 use crate::core::Confinement;
-use crate::isolation::{Isolator, capability_names};
+use crate::isolation::{self, Isolator, capability_names};
 
 /// `CAP_SETPCAP`.
 const SETPCAP: u64 = 1 << 8;
+
+/// The capabilities that have an effect in a container's user namespace: the default set,
+/// `DAC_READ_SEARCH`, `SYS_PTRACE` and `SYS_ADMIN`.
+const NAMESPACED: u64 = isolation::Capabilities::DEFAULT.bits() | 1 << 2 | 1 << 19 | 1 << 21;
 
 #[derive(Debug)]
 pub(super) struct Capabilities {
@@ -76,6 +80,17 @@ impl Capabilities {
                 capability_names(beyond)
             ));
         }
+        let by_name = wish
+            .map(|c| c.added_capabilities)
+            .filter(|added| *added != Confinement::UNLIMITED);
+        let ineffective = (asked.unwrap_or(0) | by_name.unwrap_or(0)) & !NAMESPACED;
+        if launch.id_map.is_some() && ineffective != 0 {
+            return Err(format!(
+                "the task asks for the capabilities {}, which have no effect in a user namespace; \
+                 remove them, or set the task's host user to root",
+                capability_names(ineffective)
+            ));
+        }
         let root = launch.user.as_ref().is_none_or(|user| user.uid == 0);
         let ambient = if root {
             effective != bounding
@@ -87,7 +102,12 @@ impl Capabilities {
             effective,
             ambient,
             last: self.last,
-            inherited: self.inherited,
+            // A user namespace starts with a full bounding set.
+            inherited: if launch.id_map.is_some() {
+                u64::MAX
+            } else {
+                self.inherited
+            },
         })
     }
 }

@@ -40,7 +40,7 @@ const LINKS: [(&str, &str); 4] = [
 ];
 
 /// Mounts of the machine's `/dev` that are kept.
-const KEPT: [&str; 3] = ["pts", "shm", "mqueue"];
+const KEPT: [&str; 2] = ["shm", "mqueue"];
 
 #[derive(Debug)]
 pub(super) struct Devices;
@@ -63,6 +63,17 @@ impl Isolate for Devices {
     fn isolate(&mut self, _launch: &Launch, _spec: &mut IsolationSpec) -> Result<(), String> {
         Ok(())
     }
+}
+
+/// Mounts a new, empty `/dev/pts`, so that the host's terminals cannot be opened.
+pub(super) fn mount_terminals() -> Result<(), Errno> {
+    mount(
+        Some("devpts"),
+        "/dev/pts",
+        Some("devpts"),
+        MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC,
+        Some("newinstance,ptmxmode=0666,mode=0600"),
+    )
 }
 
 /// NVIDIA's devices, by name: tasks with GPUs find theirs by number, others have no use for them.
@@ -133,6 +144,8 @@ fn make() -> Result<(), (&'static str, Errno)> {
         }
         // A bare machine has none, and a container with an image mounts its own there.
         fs::create_dir_all(dev.join("shm")).map_err(io("making a folder"))?;
+        fs::create_dir(dev.join("pts")).map_err(io("making a folder"))?;
+        mount_terminals().map_err(at("mounting /dev/pts"))?;
         // One file system for all containers: nobody writes there.
         sys::restrict_path(c"/dev", Refuses::Writes).map_err(at("making /dev read-only"))
     })();

@@ -4,11 +4,12 @@
 //! The launcher itself gets a mount namespace first, which receives new mounts of the machine
 //! and gives none back: what isolators mount there for all containers is seen by nobody else.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, OsStr};
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -20,8 +21,8 @@ use super::super::protocol::messages::Launch;
 use super::super::sys;
 use super::super::sys::{Refuses, Stage};
 use super::root::{RootFs, number};
-use super::spec::{IsolationSpec, Mounts};
-use super::{Host, Isolate, namespaces, root, secret};
+use super::spec::{IsolationSpec, Mounts, Target};
+use super::{Host, Isolate, id_mapped, namespaces, root, secret};
 use crate::isolation::Isolator;
 
 /// Kernel settings that root could change without any capability: with them a task escapes its
@@ -91,15 +92,25 @@ impl Isolate for Filesystem {
         let has_pids = spec.namespaces.contains(CloneFlags::CLONE_NEWPID);
         let mut mounts = Mounts {
             own_proc: has_pids || launch.pod.is_some(),
-            protect_proc: is_root,
+            protect_proc: is_root || launch.root.is_some(),
             shm_bytes,
             tmp: None,
             volumes: Vec::new(),
+            account_files: launch
+                .account_files
+                .as_deref()
+                .map(|path| OsStr::from_bytes(path).into()),
             root: None,
             taken_inside: false,
         };
         if let Some(root) = &launch.root {
-            mounts.root = Some(RootFs::open(launch, root)?);
+            spec.id_mapped = launch
+                .id_map
+                .as_deref()
+                .map(id_mapped::create)
+                .transpose()?;
+            let user_namespace = spec.id_mapped.as_ref().map(AsFd::as_fd);
+            mounts.root = Some(RootFs::open(launch, root, user_namespace)?);
             // Its `/proc` and `/sys` come with it.
             mounts.own_proc = false;
             if !asked.is_some_and(|c| c.host_ipc) {
@@ -169,12 +180,18 @@ fn own_tmp(launch: &Launch) -> Result<OwnTmp, String> {
         {
             return Err(error);
         }
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o1777))?;
+        // The sandbox's owner may have put a link there.
+        let no_link = nix::libc::O_NOFOLLOW | nix::libc::O_DIRECTORY;
+        let opened = File::options()
+            .read(true)
+            .custom_flags(no_link)
+            .open(&folder)?;
+        opened.set_permissions(fs::Permissions::from_mode(0o1777))?;
         let tree =
             |path: &Path| -> io::Result<_> { Ok(sys::clone_tree(File::open(path)?.as_fd())?) };
         let below = sandbox.strip_prefix("/tmp").ok();
         Ok(OwnTmp {
-            tree: tree(&folder)?,
+            tree: sys::clone_tree(opened.as_fd())?,
             sandbox: match below {
                 Some(_) => Some((tree(sandbox)?, sandbox.to_owned())),
                 None => None,
@@ -192,8 +209,7 @@ pub(super) struct OwnTmp {
 }
 
 fn sandbox_path(launch: &Launch) -> &Path {
-    use std::os::unix::ffi::OsStrExt;
-    Path::new(std::ffi::OsStr::from_bytes(&launch.directory))
+    Path::new(OsStr::from_bytes(&launch.directory))
 }
 
 impl Mounts {
@@ -241,6 +257,9 @@ impl Mounts {
         if self.protect_proc {
             protect_proc().map_err(at(Stage::Mount))?;
         }
+        if let Some(directory) = &self.account_files {
+            mount_account_files(directory).map_err(at(Stage::Mount))?;
+        }
         Ok(())
     }
 
@@ -251,11 +270,26 @@ impl Mounts {
     pub(in super::super) fn put_up_own(&self) -> Result<(), (Stage, Errno)> {
         let at = |stage| move |errno| (stage, errno);
         if let Some(bytes) = self.shm_bytes {
-            own_shm(bytes).map_err(at(Stage::Mount))?;
+            let owner = self.root.as_ref().and_then(RootFs::owner);
+            let mounted = sys::with_file_owner(owner, || own_shm(bytes));
+            mounted
+                .and_then(|mounted| mounted)
+                .map_err(at(Stage::Mount))?;
         }
         if let Some(tmp) = &self.tmp {
             tmp.put_up().map_err(at(Stage::Mount))?;
         }
+        let own_devices = self
+            .root
+            .as_ref()
+            .map(RootFs::own_devices)
+            .unwrap_or_default();
+        let open_target = |target: &Target, directory| match (target, &self.root) {
+            (Target::Image(path), Some(root)) => {
+                root.creating((path, &own_devices), || open_target(target, directory))
+            }
+            _ => open_target(target, directory),
+        };
         for volume in &self.volumes {
             if volume.is_secret {
                 let place = open_target(&volume.target, false).map_err(at(Stage::Volume))?;
@@ -288,6 +322,7 @@ impl Mounts {
             protect_proc: self.protect_proc,
             shm_bytes: self.shm_bytes,
             own_tmp: self.tmp.is_some(),
+            account_files: self.account_files.clone(),
         })
     }
 
@@ -314,8 +349,9 @@ impl Mounts {
 }
 
 /// How the mounts of containers are alike.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(in super::super) struct Shape {
+    account_files: Option<PathBuf>,
     own_proc: bool,
     protect_proc: bool,
     shm_bytes: Option<u64>,
@@ -337,6 +373,16 @@ impl OwnTmp {
     }
 }
 
+/// Lets programs of a dynamic account find its name.
+fn mount_account_files(directory: &Path) -> Result<(), Errno> {
+    let nothing: Option<&str> = None;
+    for name in ["passwd", "group"] {
+        let (from, to) = (directory.join(name), Path::new("/etc").join(name));
+        mount(Some(&from), &to, nothing, MsFlags::MS_BIND, nothing)?;
+    }
+    Ok(())
+}
+
 fn own_shm(bytes: u64) -> Result<(), Errno> {
     let size = if bytes == 0 {
         String::new()
@@ -354,11 +400,11 @@ fn own_shm(bytes: u64) -> Result<(), Errno> {
 
 /// Where a volume goes, as this namespace knows it. No link is followed in what a task could
 /// have prepared, so the place is the one that was checked (runc's CVE-2021-30465).
-fn open_target(target: &super::spec::Target, directory: bool) -> Result<OwnedFd, Errno> {
+fn open_target(target: &Target, directory: bool) -> Result<OwnedFd, Errno> {
     let resolve = ResolveFlag::RESOLVE_NO_MAGICLINKS;
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
     match target {
-        super::spec::Target::Sandbox { sandbox, path } => {
+        Target::Sandbox { sandbox, path } => {
             let root = openat2(
                 AT_FDCWD,
                 sandbox,
@@ -367,8 +413,8 @@ fn open_target(target: &super::spec::Target, directory: bool) -> Result<OwnedFd,
             let resolve = resolve | ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
             openat2(&root, path, OpenHow::new().flags(flags).resolve(resolve))
         }
-        super::spec::Target::Image(path) => root::open_place(path, directory),
-        super::spec::Target::Machine(path) => {
+        Target::Image(path) => root::open_place(path, directory),
+        Target::Machine(path) => {
             openat2(AT_FDCWD, path, OpenHow::new().flags(flags).resolve(resolve))
         }
     }

@@ -12,6 +12,7 @@
 //!   an own `/dev`; [`volumes`]: folders at other places, and [`secret`]s as files.
 //! - [`capabilities`], [`nnp`], [`seccomp`] with its [`filter`], [`rlimits`]: what a task loses
 //!   before it runs.
+//! - [`id_mapped`]: the user namespace of an image; [`masks`]: what it hides of `/proc` and `/sys`.
 //! - `resize`: what of it changes while a container runs.
 //! - [`rootless`]: images, networks and names where the agent is not root.
 //!
@@ -30,6 +31,8 @@ mod filesystem;
 mod filter;
 mod freezer;
 mod hierarchy;
+mod id_mapped;
+mod masks;
 mod memory;
 mod namespaces;
 mod nnp;
@@ -57,6 +60,7 @@ pub(super) use alarm::Alarm;
 use cgroups::{Cgroups, Group};
 use controller::Setting;
 pub(super) use filesystem::{Shape, see_own_processes};
+pub(super) use id_mapped::user_namespace_of;
 use rootless::Rootless;
 pub(super) use rootless::UserNamespace;
 pub(super) use spec::{IsolationSpec, Mounts};

@@ -6,24 +6,30 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use allotment_images::layer::Rights;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::stat::{fstat, stat};
 use nix::unistd::{chdir, pivot_root};
 
+use super::super::protocol::id_map::IdMap;
 use super::super::protocol::messages::{Launch, Root};
 use super::super::sys;
 use super::super::sys::{Refuses, Stage};
+use super::{devices, id_mapped, masks};
 use crate::core::docker::Tmpfs;
 use crate::core::image::SANDBOX;
 
 /// Files that the agent writes for each container, in a folder of the same name as theirs.
 const OWN_FILES: [&str; 3] = ["etc/hosts", "etc/hostname", "etc/resolv.conf"];
+
+/// The directories down to the sandbox.
+const SANDBOX_PATH: [&str; 3] = ["/mnt", "/mnt/mesos", SANDBOX];
 
 /// What an init needs to make an image its container's root.
 #[derive(Debug)]
@@ -33,6 +39,9 @@ pub(super) struct RootFs {
     /// What the machine gives, where it goes, and what it refuses there.
     trees: Vec<(OwnedFd, PathBuf, Option<Refuses>)>,
     rights: Rights,
+    /// Set if its host user is not root, with an id-mapped mount of the layers.
+    id_mapped: Option<(IdMap, OwnedFd)>,
+    host_ipc: bool,
 }
 
 impl RootFs {
@@ -40,7 +49,11 @@ impl RootFs {
     ///
     /// # Errors
     /// A sentence.
-    pub(super) fn open(launch: &Launch, root: &Root) -> Result<Self, String> {
+    pub(super) fn open(
+        launch: &Launch,
+        root: &Root,
+        user_namespace: Option<BorrowedFd<'_>>,
+    ) -> Result<Self, String> {
         let sandbox = Path::new(OsStr::from_bytes(&launch.directory));
         let layers = Path::new(OsStr::from_bytes(&root.layers_dir));
         let folder = layers.join(&root.folder);
@@ -79,7 +92,15 @@ impl RootFs {
             })?;
             trees.push((tree, to.into(), refuses));
         }
+        let id_mapped = match launch.id_map.as_deref().zip(user_namespace) {
+            Some((id_map, namespace)) => {
+                Some((id_map.clone(), id_mapped::layers(layers, namespace)?))
+            }
+            None => None,
+        };
         Ok(Self {
+            id_mapped,
+            host_ipc: launch.confinement.as_ref().is_some_and(|c| c.host_ipc),
             root: root.clone(),
             working_dir: launch.working_dir.as_ref().map(PathBuf::from),
             trees,
@@ -106,12 +127,61 @@ impl RootFs {
     pub(super) fn enter(&self) -> Result<(), (Stage, Errno)> {
         let at = |errno| (Stage::Root, errno);
         self.change().map_err(at)?;
-        if self.rights == Rights::Root {
-            for place in ["/proc", "/sys"] {
-                make_dir(Path::new(place)).map_err(at)?;
+        sys::with_file_owner(self.owner(), || self.populate()).map_err(at)?
+    }
+
+    /// The host ids of the container's root, if they are not the init's.
+    pub(super) fn owner(&self) -> Option<(u32, u32)> {
+        self.id_mapped.as_ref().map(|(id_map, _)| id_map.root())
+    }
+
+    /// The devices of the file systems that belong to the container alone. Valid until its volumes
+    /// are mounted.
+    pub(super) fn own_devices(&self) -> Vec<u64> {
+        let tmpfs = self.root.tmpfs.iter().map(|tmpfs| tmpfs.path.as_str());
+        let shm = (!self.host_ipc).then_some("/dev/shm");
+        let places = tmpfs.chain(shm).chain(["/"]);
+        places
+            .filter_map(|place| Some(fs::metadata(place).ok()?.dev()))
+            .collect()
+    }
+
+    /// Does `work`, which creates the mount point `path`: as the container's root on one of
+    /// [`own_devices`](Self::own_devices), and as the host user in the sandbox or another volume.
+    pub(super) fn creating<T>(
+        &self,
+        (path, own_devices): (&Path, &[u64]),
+        work: impl FnOnce() -> Result<T, Errno>,
+    ) -> Result<T, Errno> {
+        let Some((id_map, _)) = &self.id_mapped else {
+            return work();
+        };
+        let nearest = path.ancestors().find_map(|above| fs::metadata(above).ok());
+        if nearest.is_some_and(|nearest| own_devices.contains(&nearest.dev())) {
+            sys::with_file_owner(self.owner(), work)?
+        } else {
+            sys::with_fs_user(Some(&id_map.host_user()), work)?
+        }
+    }
+
+    /// Mounts what every container has in its new root.
+    fn populate(&self) -> Result<(), (Stage, Errno)> {
+        let at = |errno| (Stage::Root, errno);
+        let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+        let nothing: Option<&str> = None;
+        let sandbox = SANDBOX_PATH.iter().filter(|_| self.id_mapped.is_some());
+        for place in ["/proc", "/sys", "/dev"]
+            .iter()
+            .chain(sandbox)
+            .map(Path::new)
+        {
+            // A later mount could change where a link leads.
+            if place.is_symlink() {
+                fs::remove_file(place).map_err(number).map_err(at)?;
             }
-            let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-            let nothing: Option<&str> = None;
+            make_dir(place).map_err(at)?;
+        }
+        if self.rights == Rights::Root {
             mount(Some("proc"), "/proc", Some("proc"), quiet, nothing).map_err(at)?;
             let read_only = quiet | MsFlags::MS_RDONLY;
             mount(Some("sysfs"), "/sys", Some("sysfs"), read_only, nothing).map_err(at)?;
@@ -121,8 +191,23 @@ impl RootFs {
                 open_place(place, super::volumes::is_directory(tree.as_fd())).map_err(at)?;
             sys::attach(tree.as_fd(), place.as_fd()).map_err(at)?;
         }
+        if Path::new("/dev/pts").is_dir() {
+            devices::mount_terminals().map_err(at)?;
+        }
+        if !self.host_ipc && Path::new("/dev/mqueue").is_dir() {
+            mount(
+                Some("mqueue"),
+                "/dev/mqueue",
+                Some("mqueue"),
+                quiet,
+                nothing,
+            )
+            .map_err(at)?;
+        }
+        masks::mask().map_err(at)?;
+        let id_map = self.id_mapped.as_ref().map(|(id_map, _)| id_map);
         for tmpfs in &self.root.tmpfs {
-            mount_tmpfs(tmpfs).map_err(at)?;
+            mount_tmpfs(tmpfs, id_map).map_err(at)?;
         }
         if let Some(folder) = &self.working_dir {
             make_dir(folder).map_err(|errno| (Stage::WorkingDir, errno))?;
@@ -132,16 +217,39 @@ impl RootFs {
 
     /// After everything has its place.
     pub(super) fn close(&self) -> Result<(), (Stage, Errno)> {
+        if self.id_mapped.is_some() && !self.has_sandbox_in_place() {
+            return Err((Stage::Sandbox, Errno::EBUSY));
+        }
         if self.root.read_only {
             sys::restrict_path(c"/", Refuses::Writes).map_err(|errno| (Stage::Root, errno))?;
         }
         Ok(())
     }
 
+    /// The init writes logs there as root, so no volume may have taken the sandbox's place.
+    fn has_sandbox_in_place(&self) -> bool {
+        let device = |path: &str| stat(path).map(|found| found.st_dev);
+        let [mnt, mesos, sandbox] = SANDBOX_PATH;
+        let tree = self
+            .trees
+            .iter()
+            .find(|(_, place, _)| place == Path::new(sandbox));
+        let (Some(Ok(tree)), Ok(there)) = (tree.map(|(tree, ..)| fstat(tree)), stat(sandbox))
+        else {
+            return false;
+        };
+        (tree.st_dev, tree.st_ino) == (there.st_dev, there.st_ino)
+            && [mnt, mesos].map(device) == [device("/"); 2]
+    }
+
     fn change(&self) -> Result<(), Errno> {
+        let layers_dir = Path::new(OsStr::from_bytes(&self.root.layers_dir));
+        if let Some((_, layers)) = &self.id_mapped {
+            sys::attach(layers.as_fd(), open_place(layers_dir, true)?.as_fd())?;
+        }
         // Names relative to the folder of layers: the kernel cuts long lists, and a work folder may
         // have any name.
-        chdir(Path::new(OsStr::from_bytes(&self.root.layers_dir)))?;
+        chdir(layers_dir)?;
         let folder = &self.root.folder;
         let options = format!(
             "lowerdir={},upperdir={folder}/upper,workdir={folder}/work{}",
@@ -153,7 +261,8 @@ impl RootFs {
             Some("overlay"),
             merged.as_str(),
             Some("overlay"),
-            MsFlags::empty(),
+            // An image may contain a device file for one of the host's disks.
+            MsFlags::MS_NODEV,
             Some(options.as_str()),
         )?;
         chdir(merged.as_str())?;
@@ -219,8 +328,18 @@ pub(super) fn number(error: std::io::Error) -> Errno {
     Errno::from_raw(error.raw_os_error().unwrap_or(nix::libc::EIO))
 }
 
+/// A tmpfs option as the init must pass it: `uid=` and `gid=` take host ids.
+fn with_host_id(option: &str, id_map: Option<&IdMap>) -> Option<String> {
+    let (key, mapping, id) = match (option.split_once('='), id_map) {
+        (Some(("uid", id)), Some(id_map)) => ("uid", id_map.uids, id),
+        (Some(("gid", id)), Some(id_map)) => ("gid", id_map.gids, id),
+        _ => return Some(option.to_owned()),
+    };
+    Some(format!("{key}={}", mapping.host_id(id.parse().ok()?)?))
+}
+
 /// `size=64m,noexec`, as `docker run --tmpfs` takes it.
-fn mount_tmpfs(tmpfs: &Tmpfs) -> Result<(), Errno> {
+fn mount_tmpfs(tmpfs: &Tmpfs, id_map: Option<&IdMap>) -> Result<(), Errno> {
     let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let mut data = Vec::new();
     for option in tmpfs.options.split(',').filter(|option| !option.is_empty()) {
@@ -228,11 +347,11 @@ fn mount_tmpfs(tmpfs: &Tmpfs) -> Result<(), Errno> {
             "ro" => flags |= MsFlags::MS_RDONLY,
             "exec" => flags -= MsFlags::MS_NOEXEC,
             "rw" | "noexec" | "nosuid" | "nodev" => {}
-            other => data.push(other),
+            other => data.push(with_host_id(other, id_map).ok_or(Errno::EINVAL)?),
         }
     }
     if !data.iter().any(|option| option.starts_with("mode=")) {
-        data.push("mode=1777");
+        data.push("mode=1777".to_owned());
     }
     make_dir(Path::new(&tmpfs.path))?;
     let data = data.join(",");

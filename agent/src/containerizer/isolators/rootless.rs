@@ -100,7 +100,9 @@ impl Rootless {
         });
         self.capabilities.isolate(launch, spec)?;
         let root = launch.root.as_ref();
-        let root = root.map(|root| RootFs::open(launch, root)).transpose()?;
+        let root = root
+            .map(|root| RootFs::open(launch, root, None))
+            .transpose()?;
         let shm_bytes = launch.confinement.as_ref().and_then(|c| c.shm_bytes);
         let default = (root.is_some() && !host_ipc).then_some(SHM_BYTES);
         spec.mounts = Some(Mounts {
@@ -109,6 +111,7 @@ impl Rootless {
             shm_bytes: shm_bytes.or(default),
             tmp: None,
             volumes: Vec::new(),
+            account_files: None,
             root,
             taken_inside: true,
         });

@@ -28,6 +28,8 @@ pub(in super::super) struct IsolationSpec {
     pub(in super::super) hardening: Hardening,
     /// Where the agent is not root.
     pub(in super::super) user_namespace: Option<UserNamespace>,
+    /// The user namespace that its task enters, for an image whose host user is not root.
+    pub(in super::super) id_mapped: Option<OwnedFd>,
 }
 
 impl Default for IsolationSpec {
@@ -40,6 +42,7 @@ impl Default for IsolationSpec {
             mounts: None,
             hardening: Hardening::default(),
             user_namespace: None,
+            id_mapped: None,
         }
     }
 }
@@ -52,6 +55,8 @@ pub(in super::super) struct Mounts {
     pub(super) shm_bytes: Option<u64>,
     pub(super) tmp: Option<OwnTmp>,
     pub(super) volumes: Vec<Mounted>,
+    /// A directory whose `passwd` and `group` replace those in `/etc`.
+    pub(super) account_files: Option<PathBuf>,
     /// Set for a container with an image.
     pub(super) root: Option<RootFs>,
     /// The launcher may open what is mounted, but not take it: the container's init does.

@@ -76,7 +76,7 @@ impl Volumes {
                 (file?, PathBuf::new(), true)
             }
             _ => {
-                let opened = self.open_source(volume, sandbox.as_fd(), &sandbox_path, owner);
+                let opened = self.open_source(launch, volume, sandbox.as_fd(), &sandbox_path);
                 let (source, path) = opened?;
                 (source, path, false)
             }
@@ -134,15 +134,19 @@ impl Volumes {
 
     fn open_source(
         &self,
+        launch: &Launch,
         volume: &Volume,
         sandbox: BorrowedFd<'_>,
         sandbox_path: &Path,
-        owner: Owner,
     ) -> Result<(OwnedFd, PathBuf), String> {
+        let owner = Owner::of(launch);
         match &volume.source {
             Some(Source::Host(path)) => {
                 let path = Path::new(path);
-                Ok((self.open_host(path)?, path.to_owned()))
+                Ok((
+                    self.open_host(path, launch.host_user().as_ref())?,
+                    path.to_owned(),
+                ))
             }
             Some(Source::Sandbox(path)) => open_in_sandbox(sandbox, sandbox_path, path, owner),
             Some(Source::Parent(path)) => {
@@ -164,7 +168,12 @@ impl Volumes {
         }
     }
 
-    fn open_host(&self, path: &Path) -> Result<OwnedFd, String> {
+    /// Below the allowed directory, the path is opened as `user`.
+    fn open_host(
+        &self,
+        path: &Path,
+        user: Option<&(u32, u32, Vec<u32>)>,
+    ) -> Result<OwnedFd, String> {
         let allowed = self.host_paths.iter().filter_map(|root| {
             let below = path.strip_prefix(root).ok()?;
             Some((root, below))
@@ -189,12 +198,18 @@ impl Volumes {
                     path.display()
                 )
             })?;
-        let opened = folder(root).and_then(|root| open_below(root.as_fd(), below));
+        let opened = folder(root)
+            .and_then(|root| sys::with_fs_user(user, || open_below(root.as_fd(), below))?);
         let opened = opened.map_err(|errno| match errno {
             Errno::EXDEV | Errno::ELOOP => format!(
                 "the host path {} leads out of {}, which is what tasks may mount from",
                 path.display(),
                 root.display()
+            ),
+            Errno::EACCES => format!(
+                "the task's host user has no permission to open the host path {}; change the \
+                 permissions of the directories above it, or choose another host user",
+                path.display()
             ),
             other => format!("the host path {}: {}", path.display(), other.desc()),
         })?;
@@ -262,7 +277,10 @@ struct Owner(Option<(u32, u32)>);
 
 impl Owner {
     fn of(launch: &Launch) -> Self {
-        Self(launch.user.as_ref().map(|user| (user.uid, user.gid)))
+        Self(match &launch.id_map {
+            Some(id_map) => Some((id_map.uids.host, id_map.gids.host)),
+            None => launch.user.as_ref().map(|user| (user.uid, user.gid)),
+        })
     }
 
     fn take(self, folder: BorrowedFd<'_>, name: &Path) -> Result<(), Errno> {
@@ -464,7 +482,7 @@ mod tests {
         symlink("in", open.join("link")).unwrap();
         let volumes = volumes(&[&open]);
         for good in ["", "in", "link"] {
-            volumes.open_host(&open.join(good)).unwrap();
+            volumes.open_host(&open.join(good), None).unwrap();
         }
         for (bad, why) in [
             (open.join("out"), "leads out of"),
@@ -472,7 +490,7 @@ mod tests {
             (folder.path().join("closed"), "--host-path-volumes"),
             (PathBuf::from("/etc"), "--host-path-volumes"),
         ] {
-            let error = volumes.open_host(&bad).unwrap_err();
+            let error = volumes.open_host(&bad, None).unwrap_err();
             assert!(error.contains(why), "{}: {error}", bad.display());
         }
     }
@@ -480,7 +498,7 @@ mod tests {
     #[test]
     fn the_kernels_own_files_are_no_volumes() {
         let error = volumes(&[Path::new("/")])
-            .open_host(Path::new("/proc/sys"))
+            .open_host(Path::new("/proc/sys"), None)
             .unwrap_err();
         assert!(error.contains("kernel"), "{error}");
     }
@@ -496,7 +514,7 @@ mod tests {
         };
         let volumes = volumes(&[]);
         let (_, path) = volumes
-            .open_source(&volume, root.as_fd(), sandbox.path(), Owner(None))
+            .open_source(&Launch::default(), &volume, root.as_fd(), sandbox.path())
             .unwrap();
         fs::write(path.join("file"), "").unwrap();
         link(&volume, root.as_fd(), &path, Owner(None)).unwrap();

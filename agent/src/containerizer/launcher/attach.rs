@@ -1,27 +1,55 @@
 //! The terminal that a task was started with, for people who type there: a copy of its init's side
-//! goes through the socket that came with the order.
+//! goes through the socket that came with the order. New terminals for sessions go the same way.
 
+use std::fs::File;
 use std::io::IoSlice;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 
 use super::super::init::process::TERMINAL_FD;
 use super::super::protocol::messages::ENDING;
 use super::super::sys;
 use super::Launcher;
+use super::exec::is_alive;
 
 impl Launcher {
     /// Sends the terminal of a container's task through the socket that came with the order, or a
     /// sentence why not.
     pub(in super::super) fn attach(&mut self, container: u64) {
+        self.send_terminal(self.terminal_of(container));
+    }
+
+    /// The same with a new terminal in the container's `/dev/pts`.
+    pub(in super::super) fn open_terminal(&mut self, container: u64) {
+        let terminal = self.new_terminal(container);
+        self.send_terminal(terminal.ok_or_else(|| "the container has no terminals".to_owned()));
+    }
+
+    fn new_terminal(&self, container: u64) -> Option<OwnedFd> {
+        let container = self.containers.get(&container)?;
+        let handle = container
+            .handle()
+            .ok()
+            .filter(|_| container.can_be_entered())?;
+        let root = File::open(format!("/proc/{}/root", container.init)).ok()?;
+        // A volume may cover `/dev`, so no link may lead out of the container.
+        let how = OpenHow::new()
+            .flags(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC)
+            .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+        let terminal = is_alive(&handle).then(|| openat2(&root, "dev/ptmx", how))?;
+        terminal.ok().filter(|terminal| sys::is_terminal(terminal))
+    }
+
+    fn send_terminal(&mut self, terminal: Result<OwnedFd, String>) {
         let Some(socket) = self.sessions.passed() else {
             return;
         };
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
         // Whoever asked may be gone.
-        let _ = match self.terminal_of(container) {
+        let _ = match terminal {
             Ok(terminal) => {
                 let (parts, passed) = ([IoSlice::new(b"t")], [terminal.as_raw_fd()]);
                 let control = [ControlMessage::ScmRights(&passed)];

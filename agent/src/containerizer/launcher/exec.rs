@@ -25,6 +25,7 @@ use super::super::init::process::DESTROY;
 use super::super::init::task::bounds;
 use super::super::init::tree;
 use super::super::isolators::cgroups::Group;
+use super::super::isolators::user_namespace_of;
 use super::super::protocol::messages::{ENDING, Enter, Failed, Launch, Left, news};
 use super::super::protocol::plan::{Program, failure_message, task_plan};
 use super::super::protocol::report::Report;
@@ -33,6 +34,7 @@ use super::super::sys::Fork;
 use super::Launcher;
 use super::container::Container;
 use super::start::Begun;
+use crate::core::image::SANDBOX;
 
 /// How many retries before an exec init that does not end is killed.
 const CLOSE_RETRIES: u32 = 40;
@@ -270,6 +272,12 @@ impl Launcher {
         let entrances = around.map_or_else(|| Ok(Vec::new()), Group::open_entrances)?;
         let hardening = self.isolators.enter(launch)?;
         let task = task_plan(launch, entrances, self.open_files, true, hardening)?;
+        let user_namespace = match launch.id_map {
+            Some(_) => Some(self.user_namespace_around(container_uuid).ok_or(ENDING)?),
+            None => None,
+        };
+        let is_on_host = !launch.directory.starts_with(SANDBOX.as_bytes());
+        let task = task.entering(user_namespace).refusing_links(is_on_host);
         Ok(ExecInit {
             uuid,
             container: handle,
@@ -278,6 +286,17 @@ impl Launcher {
             stdio,
             life,
         })
+    }
+
+    /// The user namespace of the topmost container around the one with this uuid.
+    fn user_namespace_around(&self, uuid: u128) -> Option<OwnedFd> {
+        let container = self.containers.values().find(|c| c.uuid == uuid)?;
+        if let Some(parent) = container.beside {
+            return self.user_namespace_around(parent);
+        }
+        let handle = container.handle().ok()?;
+        let namespace = user_namespace_of(container.init).ok()?;
+        is_alive(&handle).then_some(namespace)
     }
 
     /// The group of the container of this uuid, or of the one that it is in.

@@ -322,6 +322,7 @@ impl Launcher {
                 Some(order::Kind::Enter(enter)) => self.enter(enter),
                 Some(order::Kind::CloseSession(session)) => self.sessions.close(session),
                 Some(order::Kind::Attach(id)) => self.attach(id),
+                Some(order::Kind::OpenTerminal(id)) => self.open_terminal(id),
                 Some(order::Kind::Resize(resize)) => {
                     if let Some(container) = self.containers.get_mut(&resize.id) {
                         self.isolators.resize(&resize, container.group.as_mut());

@@ -155,7 +155,8 @@ impl Launcher {
             self.open_files,
             !pid_namespace,
             isolation.hardening,
-        )?;
+        )?
+        .entering(isolation.id_mapped);
         if let Some((kind, next)) = next
             && let Some(lock) = &self.lock
         {

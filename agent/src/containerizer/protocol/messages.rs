@@ -3,6 +3,7 @@
 
 use prost::Message;
 
+use super::id_map::IdMap;
 use crate::core::Confinement;
 use crate::core::docker::Tmpfs;
 
@@ -18,7 +19,7 @@ pub(in super::super) const ENDING: &str = "the task does not run any more, or is
 /// From the agent.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct Order {
-    #[prost(oneof = "order::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 20")]
+    #[prost(oneof = "order::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 20")]
     pub(in super::super) kind: Option<order::Kind>,
 }
 
@@ -52,6 +53,9 @@ pub(in super::super) mod order {
         /// terminal of this container's task, or by a sentence.
         #[prost(uint64, tag = "8")]
         Attach(u64),
+        /// Answered like `Attach`, with a new terminal in this container's `/dev/pts`.
+        #[prost(uint64, tag = "9")]
+        OpenTerminal(u64),
         /// A container is to hold another amount from now on.
         #[prost(message, tag = "20")]
         Resize(super::Resize),
@@ -128,7 +132,7 @@ pub(in super::super) struct Launch {
     pub(in super::super) env: Vec<String>,
     #[prost(bytes = "vec", tag = "6")]
     pub(in super::super) directory: Vec<u8>,
-    /// Absent: the launcher's own.
+    /// Absent: the launcher's own. With `id_map`, these are ids inside the container.
     #[prost(message, optional, tag = "7")]
     pub(in super::super) user: Option<User>,
     #[prost(uint64, tag = "8")]
@@ -170,9 +174,26 @@ pub(in super::super) struct Launch {
     /// It has more of its own than the machine's, and the agent is not root.
     #[prost(message, optional, boxed, tag = "26")]
     pub(in super::super) rootless: Option<Box<Rootless>>,
+    /// It has an image, and its host user is not root.
+    #[prost(message, optional, boxed, tag = "27")]
+    pub(in super::super) id_map: Option<Box<IdMap>>,
+    /// A directory whose `passwd` and `group` replace those in `/etc`, for a dynamic account.
+    #[prost(bytes = "vec", optional, tag = "28")]
+    pub(in super::super) account_files: Option<Vec<u8>>,
 }
 
 impl Launch {
+    /// The uid, gid and groups with which it accesses the host; `None`: the launcher's own.
+    pub(in super::super) fn host_user(&self) -> Option<(u32, u32, Vec<u32>)> {
+        match (&self.id_map, &self.user) {
+            (Some(id_map), _) => Some(id_map.host_user()),
+            (None, Some(user)) if self.root.is_none() => {
+                Some((user.uid, user.gid, user.groups.clone()))
+            }
+            (None, _) => None,
+        }
+    }
+
     /// Whether the container runs on revocable cpus.
     pub(in super::super) fn is_revocable(&self) -> bool {
         self.confinement.as_ref().is_some_and(|c| c.revocable)

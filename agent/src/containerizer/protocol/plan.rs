@@ -63,16 +63,29 @@ pub(in super::super) fn task_plan(
         programs,
         argv,
         texts("an environment variable", &launch.env)?,
-        launch.user.as_ref().map(|user| Credentials {
-            uid: user.uid,
-            gid: user.gid,
-            groups: user.groups.clone(),
-        }),
+        credentials(launch)?,
         open_files,
         die_with_init,
         hardening,
     )
     .reading(input(launch)?))
+}
+
+fn credentials(launch: &Launch) -> Result<Option<Credentials>, String> {
+    let Some(user) = &launch.user else {
+        return Ok(None);
+    };
+    let (uid, gid, groups) = match &launch.id_map {
+        Some(id_map) => id_map.host_ids((user.uid, user.gid, &user.groups))?,
+        None => (user.uid, user.gid, user.groups.clone()),
+    };
+    let inside = launch.id_map.is_some().then_some((user.uid, user.gid));
+    Ok(Some(Credentials {
+        uid,
+        gid,
+        groups,
+        inside,
+    }))
 }
 
 /// The file of its sandbox that it reads.
@@ -98,6 +111,7 @@ impl From<Terminal> for WindowSize {
 pub(in super::super) struct Program {
     name: String,
     in_image: bool,
+    id_mapped: bool,
 }
 
 impl Program {
@@ -105,6 +119,7 @@ impl Program {
         Self {
             name: launch.program.clone(),
             in_image: launch.root.is_some(),
+            id_mapped: launch.id_map.is_some(),
         }
     }
 
@@ -113,6 +128,7 @@ impl Program {
         Self {
             name: "its program".to_owned(),
             in_image: false,
+            id_mapped: false,
         }
     }
 }
@@ -122,6 +138,7 @@ pub(in super::super) fn failure_message(program: &Program, stage: i32, errno: i3
     let Program {
         name: program,
         in_image,
+        id_mapped,
     } = program;
     let errno = Errno::from_raw(errno);
     let why = errno.desc();
@@ -141,8 +158,17 @@ pub(in super::super) fn failure_message(program: &Program, stage: i32, errno: i3
             };
             format!("cannot run {program:?}: {why}{advice}")
         }
+        Some(Stage::Output) if errno == Errno::EACCES => format!(
+            "cannot open the standard streams in the sandbox: {why}; give the task's host user \
+             access to those files"
+        ),
         Some(Stage::Output) => format!(
             "cannot open stdout and stderr in the sandbox: {why}; free space on the agent's disk"
+        ),
+        Some(Stage::Root) if *id_mapped => format!(
+            "cannot make the image the container's root: {why}; a host user other than root needs \
+             Linux 5.19 or later and a work directory on ext4, xfs or btrfs; upgrade the agent's \
+             host, or set the task's host user to root"
         ),
         Some(Stage::Root) => format!(
             "cannot make the image the container's root: {why}; the agent's work folder must lie on \
@@ -154,6 +180,9 @@ pub(in super::super) fn failure_message(program: &Program, stage: i32, errno: i3
         }
         Some(Stage::UserNamespace) => {
             format!("cannot make a user namespace for the container: {why}")
+        }
+        Some(Stage::Sandbox) => {
+            format!("a volume covers the sandbox at {SANDBOX}; mount it elsewhere")
         }
         Some(Stage::Directory) => format!("cannot enter the sandbox: {why}"),
         Some(Stage::Cgroup) => format!("cannot put {program:?} into its cgroups: {why}"),

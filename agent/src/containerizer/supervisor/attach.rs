@@ -31,25 +31,38 @@ impl Sessions {
     /// # Errors
     /// A sentence.
     pub(crate) async fn attach(&self, container: ContainerId) -> Result<SessionInput, String> {
-        let failed = |error: io::Error| format!("no way to its terminal: {error}");
+        let terminal = self
+            .terminal(|socket| Order::Attach(container, socket))
+            .await?;
+        let terminal = Terminal::of(terminal).map_err(failed)?;
+        Ok(SessionInput::Terminal(Arc::new(terminal)))
+    }
+
+    /// Our side of the terminal with which the launcher answers `order`.
+    pub(super) async fn terminal(
+        &self,
+        order: impl FnOnce(OwnedFd) -> Order,
+    ) -> Result<OwnedFd, String> {
         let (ours, theirs) = UnixStream::pair().map_err(failed)?;
         ours.set_nonblocking(true).map_err(failed)?;
         let ours = tokio::net::UnixStream::from_std(ours).map_err(failed)?;
         self.orders
-            .send(Order::Attach(container, theirs.into()))
+            .send(order(theirs.into()))
             .await
             .map_err(|_| "the agent is stopping".to_owned())?;
         let answer = ours.async_io(Interest::READABLE, || receive(&ours));
         let answer = tokio::time::timeout(PATIENCE, answer)
             .await
             .map_err(|_| format!("the launcher did not answer within {PATIENCE:?}"))?;
-        let terminal = match answer.map_err(failed)? {
-            Answer::Terminal(terminal) => terminal,
-            Answer::Refused(sentence) => return Err(sentence),
-        };
-        let terminal = Terminal::of(terminal).map_err(failed)?;
-        Ok(SessionInput::Terminal(Arc::new(terminal)))
+        match answer.map_err(failed)? {
+            Answer::Terminal(terminal) => Ok(terminal),
+            Answer::Refused(sentence) => Err(sentence),
+        }
     }
+}
+
+fn failed(error: io::Error) -> String {
+    format!("no way to its terminal: {error}")
 }
 
 enum Answer {

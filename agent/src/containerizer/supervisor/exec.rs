@@ -18,8 +18,8 @@ use tokio::task::spawn_blocking;
 
 pub(crate) use super::super::sys::WindowSize;
 use super::handle::Order;
-use super::sandbox::User;
 use super::terminal::Terminal;
+use super::user::User;
 use crate::core::Launch;
 
 /// How much is read at a time.
@@ -134,12 +134,22 @@ impl Sessions {
     /// # Errors
     /// A sentence when the streams cannot be made or the user is unknown; all else is an event.
     pub(crate) async fn enter(&self, launch: Launch, stdio: Stdio) -> Result<Session, String> {
-        let (name, switch_user) = (launch.user.clone(), self.switch_user);
+        // A container with an image has its users on record.
+        let name = launch.user.clone().filter(|_| launch.image.is_none());
+        let switch_user = self.switch_user;
         let user = spawn_blocking(move || User::find(name.as_deref(), switch_user))
             .await
             .map_err(|error| error.to_string())??;
         let failed = |error: io::Error| format!("no pipes or terminal for the session: {error}");
-        let (input, outputs, streams) = open(stdio).map_err(failed)?;
+        let terminal = match stdio {
+            // If the container cannot supply one, a host terminal works too, without a name there.
+            Stdio::Terminal(_) => {
+                let order = |socket| Order::OpenTerminal(launch.container.clone(), socket);
+                self.terminal(order).await.ok()
+            }
+            Stdio::Captured | Stdio::Pipes { .. } => None,
+        };
+        let (input, outputs, streams) = open(stdio, terminal).map_err(failed)?;
         let (events, said) = mpsc::channel(EVENTS_MAX);
         let entering = Entering {
             launch,
@@ -166,7 +176,10 @@ impl Sessions {
 }
 
 /// Our ends and the program's.
-fn open(stdio: Stdio) -> io::Result<(SessionInput, Outputs, [OwnedFd; 3])> {
+fn open(
+    stdio: Stdio,
+    terminal: Option<OwnedFd>,
+) -> io::Result<(SessionInput, Outputs, [OwnedFd; 3])> {
     let nothing = || std::fs::File::open("/dev/null").map(OwnedFd::from);
     let reading = || -> io::Result<_> {
         let (ours, theirs) = pipe2(OFlag::O_CLOEXEC)?;
@@ -198,7 +211,7 @@ fn open(stdio: Stdio) -> io::Result<(SessionInput, Outputs, [OwnedFd; 3])> {
             (input, output, [theirs, out, err])
         }
         Stdio::Terminal(size) => {
-            let (terminal, theirs) = Terminal::open(size)?;
+            let (terminal, theirs) = Terminal::open(terminal, size)?;
             let terminal = Arc::new(terminal);
             let streams = [theirs.try_clone()?, theirs.try_clone()?, theirs];
             let output = Outputs::Terminal(Some(Arc::clone(&terminal)));

@@ -11,9 +11,10 @@ use tokio::task::JoinHandle;
 use super::Supervisor;
 use super::containers::Live;
 use super::exec::{Entering, Sessions};
+use super::permissions;
 use super::process::{Launcher, LauncherError};
 use super::provision::{Provided, Provisioner};
-use super::sandbox::User;
+use super::user::User;
 use crate::config::{Isolation, Isolator, IsolatorSettings, LauncherCommand};
 use crate::core::{ContainerId, Earlier, Input, Launch};
 use crate::fetcher::Fetcher;
@@ -64,6 +65,8 @@ pub(crate) enum Order {
     CloseSession(u64),
     /// Send the terminal of this container's task through the socket.
     Attach(ContainerId, OwnedFd),
+    /// Send a new terminal of this container through the socket.
+    OpenTerminal(ContainerId, OwnedFd),
 }
 
 /// What a running container is to hold.
@@ -119,6 +122,8 @@ impl Containerizer {
         earlier: Vec<Earlier>,
         inputs: mpsc::Sender<Input>,
     ) -> Result<Self, LauncherError> {
+        let (work_dir, running) = (settings.work_dir.clone(), earlier.clone());
+        let _ = tokio::task::spawn_blocking(move || permissions::secure(&work_dir, &running)).await;
         let mut live = Live::default();
         for container in earlier {
             let mut sandbox = settings.work_dir.join(&container.sandbox);

@@ -9,6 +9,8 @@
 //! - `nested`: sandboxes of nested containers.
 //! - `shared_networks`: one network for a group of tasks. `volume_plugins`: external volumes.
 //! - `provision`: images and networks. `rootless`: what of them the agent can have without root.
+//! - `user`: host accounts; `id_ranges`: host ids for the other users of their images.
+//! - `permissions`: who can enter the work directory; `volume_owner`: who owns a persistent volume.
 //! - `sandbox`: made before a container starts, looked at after it ended. `disk`: measured.
 
 mod attach;
@@ -16,10 +18,12 @@ mod containers;
 mod disk;
 pub(crate) mod exec;
 pub(crate) mod handle;
+mod id_ranges;
 pub(crate) mod nested;
 mod news;
 mod orders;
 mod outgoing;
+mod permissions;
 pub(super) mod process;
 pub(crate) mod provision;
 mod rootless;
@@ -27,6 +31,8 @@ pub(crate) mod sandbox;
 mod sessions;
 mod shared_networks;
 mod terminal;
+mod user;
+mod volume_owner;
 mod volume_plugins;
 
 use std::path::PathBuf;
@@ -45,6 +51,7 @@ use exec::SessionEvent;
 use handle::{Order, Settings};
 use process::Launcher;
 use sessions::{OpenSessions, say_of};
+use volume_owner::VolumeOwners;
 
 const RESTART_WAIT: Duration = Duration::from_secs(1);
 
@@ -59,6 +66,7 @@ pub(super) struct Supervisor {
     /// For fetches to report to.
     orders: mpsc::Sender<Order>,
     fetches: Arc<Semaphore>,
+    volume_owners: VolumeOwners,
 }
 
 /// Why work with one launcher ended.
@@ -75,11 +83,13 @@ impl Supervisor {
         inputs: mpsc::Sender<Input>,
         orders: mpsc::Sender<Order>,
     ) -> Self {
+        let live = Arc::new(Mutex::new(live));
         Self {
+            volume_owners: VolumeOwners::new(&settings.work_dir, Arc::clone(&live)),
             fetches: Arc::new(Semaphore::new(settings.fetches_max)),
             settings,
             isolation,
-            live: Arc::new(Mutex::new(live)),
+            live,
             sessions: Mutex::default(),
             inputs,
             orders,

@@ -14,7 +14,8 @@ use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{Gid, Uid, fchownat};
 
-use super::sandbox::{CONTAINERS, User};
+use super::sandbox::CONTAINERS;
+use super::user::User;
 use crate::core::{Launch, Nesting};
 
 /// Where a nested container lives.
@@ -128,12 +129,7 @@ mod tests {
     use super::*;
 
     fn nobody() -> User {
-        User {
-            seems: None,
-            name: "root".to_owned(),
-            home: "/".to_owned(),
-            switch: None,
-        }
+        User::default()
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! fetched, and written down for it.
 
 use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -17,8 +18,10 @@ use super::handle::{Order, Prepared, Resize};
 use super::outgoing::Outgoing;
 use super::provision::{Provided, stop_signal};
 use super::rootless::is_rootless;
-use super::sandbox::{User, make_sandbox};
+use super::sandbox::make_sandbox;
 use super::sessions::say_of;
+use super::user::User;
+use super::volume_owner::Use;
 use super::{Supervisor, nested, put_order, rootless};
 use crate::config::Isolator;
 use crate::core::image::SANDBOX;
@@ -82,12 +85,10 @@ impl Supervisor {
                     }
                     // Whoever asked sees his socket closed where there is nothing to attach to.
                     Prepare::Other(Order::Attach(id, socket)) => {
-                        if let Some((number, container)) = self.lock().get(&id)
-                            && container.launched
-                        {
-                            out.pass([socket]);
-                            put_order(order::Kind::Attach(number), &mut out.bytes);
-                        }
+                        self.ask_for_terminal((&id, socket), order::Kind::Attach, &mut out);
+                    }
+                    Prepare::Other(Order::OpenTerminal(id, socket)) => {
+                        self.ask_for_terminal((&id, socket), order::Kind::OpenTerminal, &mut out);
                     }
                     Prepare::Other(Order::Resize(resize)) => self.resize(&resize, &mut out.bytes),
                     Prepare::Other(Order::Start(_) | Order::Release(_)) => {}
@@ -96,6 +97,20 @@ impl Supervisor {
             if let Err(error) = out.send(socket).await {
                 return error.to_string();
             }
+        }
+    }
+
+    fn ask_for_terminal(
+        &self,
+        (id, socket): (&ContainerId, OwnedFd),
+        order: fn(u64) -> order::Kind,
+        out: &mut Outgoing,
+    ) {
+        if let Some((number, container)) = self.lock().get(id)
+            && container.launched
+        {
+            out.pass([socket]);
+            put_order(order(number), &mut out.bytes);
         }
     }
 
@@ -116,7 +131,8 @@ impl Supervisor {
             | Order::Resize(_)
             | Order::Enter(_)
             | Order::CloseSession(_)
-            | Order::Attach(..) => {}
+            | Order::Attach(..)
+            | Order::OpenTerminal(..) => {}
             Order::Fetched(prepared, _) => {
                 if let Some((_, container)) = live.get(&prepared.launch.container) {
                     container.fetch = None;
@@ -132,15 +148,25 @@ impl Supervisor {
             return batch.into_iter().map(Prepare::Other).collect();
         }
         let (work_dir, switch_user) = (self.settings.work_dir.clone(), self.settings.switch_user);
+        let needed = [Isolator::FilesystemLinux, Isolator::VolumeSandboxPath];
+        let can_mount = needed.iter().all(|needed| self.isolation.contains(needed));
         let prepared = spawn_blocking(move || {
-            let mut users: BTreeMap<Option<String>, Result<User, String>> = BTreeMap::new();
+            let mut users = BTreeMap::new();
             let prepare = |order| match order {
-                Order::Start(launch) => {
-                    let user = users
-                        .entry(launch.user.clone())
-                        .or_insert_with_key(|name| User::find(name.as_deref(), switch_user))
-                        .clone();
+                Order::Start(mut launch) => {
+                    let key = (
+                        launch.user.clone(),
+                        launch.image.is_some(),
+                        launch.nested.is_some(),
+                    );
+                    let find = || host_user(&launch, switch_user, &work_dir);
+                    let user = users.entry(key).or_insert_with(find).clone();
                     let made = user.and_then(|user| {
+                        if can_mount && user.switch.is_some() && !launch.volumes.is_empty() {
+                            // A link would need a way through the directory of all volumes.
+                            let mounted = launch.mount_volumes(&work_dir.to_string_lossy());
+                            mounted.map_err(|what| format!("the task asks for {what}"))?;
+                        }
                         let (sandbox, folder) = if launch.nested.is_some() {
                             let (sandbox, folder) = nested::make(&work_dir, &launch, &user)?;
                             (sandbox, Some(folder))
@@ -158,7 +184,8 @@ impl Supervisor {
                                 folder,
                             });
                             let is_plain = prepared.launch.uris.is_empty()
-                                && !is_provisioned(&prepared.launch);
+                                && !is_provisioned(&prepared.launch)
+                                && Use::all(&prepared.launch, &work_dir).is_empty();
                             if is_plain {
                                 Prepare::Ready(prepared)
                             } else {
@@ -283,7 +310,7 @@ impl Supervisor {
                 let env = image.record.environment(&launch.environment);
                 env.iter().map(variable).collect()
             }
-            None => machines_env(launch, user),
+            None => machines_env(launch, user, sandbox),
         };
         let asked = launch.image.as_deref();
         let own_program = asked.and_then(|asked| Some((asked, asked.arguments.as_ref()?)));
@@ -332,6 +359,10 @@ impl Supervisor {
                 let asked = launch.image.as_ref().and_then(|i| i.stop_signal.as_deref());
                 stop_signal(asked.unwrap_or(&image.record.process.stop_signal))
             }),
+            id_map: user.id_map.clone().map(Box::new),
+            account_files: user
+                .account_files(&self.settings.work_dir)
+                .map(|path| path.into_os_string().into_encoded_bytes()),
             rootless: provided
                 .filter(|_| is_rootless())
                 .map(|provided| Box::new(rootless::to_wire(user, provided.apart.as_ref()))),
@@ -393,6 +424,8 @@ impl Supervisor {
             provisioner.await_container(&prepared.launch);
         }
         let inputs = self.inputs.clone();
+        let volumes = Use::all(&prepared.launch, &self.settings.work_dir);
+        let owners = self.volume_owners.clone();
         let task = tokio::spawn(async move {
             let mut prepared = prepared;
             let fetched = async {
@@ -402,10 +435,17 @@ impl Supervisor {
                     let given = provisioner.provide(launch, (user, &sandbox), &inputs);
                     provided = Some(Box::new(given.await?));
                 }
+                for volume in volumes {
+                    let (owners, container, user) =
+                        (owners.clone(), launch.container.clone(), user.clone());
+                    let claimed = spawn_blocking(move || owners.claim(&volume, &container, &user));
+                    claimed.await.map_err(|error| error.to_string())??;
+                }
                 if !launch.uris.is_empty() {
                     let _permit = fetches.acquire().await;
-                    let user = user.switch.as_ref();
-                    fetcher.fetch(&launch.uris, &sandbox, user).await?;
+                    fetcher
+                        .fetch(&launch.uris, &sandbox, user.on_host().as_ref())
+                        .await?;
                 }
                 Ok(provided)
             };
@@ -499,6 +539,21 @@ impl Supervisor {
     }
 }
 
+/// Looks up the host user of a container. Blocks.
+fn host_user(launch: &Launch, switch_user: bool, work_dir: &Path) -> Result<User, String> {
+    let name = launch.user.as_deref();
+    if launch.image.is_none() {
+        let user = User::find(name, switch_user)?;
+        user.write_account_files(work_dir)?;
+        return Ok(user);
+    }
+    match User::find_for_image(name, switch_user) {
+        // Older versions started the container around it without a host user.
+        Err(_) if launch.nested.is_some() => User::find(None, switch_user),
+        found => found,
+    }
+}
+
 /// Whether a container is to have an image, a network or a name of its own, or external volumes.
 fn is_provisioned(launch: &Launch) -> bool {
     let network = &launch.network;
@@ -507,12 +562,18 @@ fn is_provisioned(launch: &Launch) -> bool {
 }
 
 /// The variables of a program on the machine's own files.
-fn machines_env(launch: &Launch, user: &User) -> Vec<String> {
+fn machines_env(launch: &Launch, user: &User, sandbox: &Path) -> Vec<String> {
+    // A dynamic account has no home directory.
+    let home = if user.is_dynamic {
+        sandbox.to_string_lossy()
+    } else {
+        user.home.as_str().into()
+    };
     let mut env: Vec<String> = Vec::with_capacity(launch.environment.len() + 3);
     for (name, value) in [
-        ("HOME", &user.home),
-        ("USER", &user.name),
-        ("LOGNAME", &user.name),
+        ("HOME", &*home),
+        ("USER", user.name.as_str()),
+        ("LOGNAME", user.name.as_str()),
     ] {
         if !launch.environment.iter().any(|(set, _)| set == name) {
             env.push(format!("{name}={value}"));

@@ -32,14 +32,17 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{OnceCell, mpsc};
 use tokio::task::{JoinSet, spawn_blocking};
 
+use super::super::protocol::id_map::{IdMap, Mapping};
 use super::super::protocol::messages;
+use super::id_ranges::IdRanges;
 use super::rootless::{Apart, is_rootless};
-use super::sandbox::User;
 use super::shared_networks::SharedNetworks;
+use super::user::User;
 use super::volume_plugins::VolumePlugins;
 use crate::core::image::{Image, SANDBOX};
 use crate::core::network::Network;
 use crate::core::{ContainerId, Input, Launch};
+use crate::fetcher::Switch;
 use crate::provisioning::ProvisionSettings;
 
 /// How often somebody is told what is waited for.
@@ -57,6 +60,7 @@ struct Inner {
     /// Opened with the first container that wants one, or that has one.
     opened: OnceCell<Result<Networks, String>>,
     roots: PathBuf,
+    id_ranges: IdRanges,
     shared: SharedNetworks,
     plugins: VolumePlugins,
     /// Containers that ended without an agent and still have external volumes.
@@ -101,6 +105,9 @@ pub(super) struct Record {
     groups: Vec<u32>,
     home: String,
     pub(super) working_dir: String,
+    /// Absent if its host user is root, and in records of older versions.
+    #[serde(default)]
+    id_map: Option<IdMap>,
 }
 
 impl Provisioner {
@@ -139,6 +146,7 @@ impl Provisioner {
             left_mounted: plugins.left_behind(&live),
             plugins,
             roots,
+            id_ranges: IdRanges::new(work_dir),
             live,
             cleanups: Mutex::default(),
         })))
@@ -213,7 +221,11 @@ impl Provisioner {
         (user, sandbox): (&mut User, &Path),
         news: &mpsc::Sender<Input>,
     ) -> Result<Provided, String> {
-        self.0.plugins.mount(launch).await?;
+        let host_user = user.switch.clone();
+        if launch.image.is_some() && host_user.is_some() {
+            check_host_ports(launch)?;
+        }
+        self.0.plugins.mount(launch, host_user.as_ref()).await?;
         let container = launch.container.as_str();
         let image = match &launch.image {
             Some(image) => Some((self.pull((&launch.container, image), news).await?, image)),
@@ -262,10 +274,17 @@ impl Provisioner {
                 let own = attached.as_ref().map(|attached| &attached.addresses[..]);
                 let files = Files::of(hostname.as_deref(), network, (own, dns.as_ref()));
                 let root = self.0.roots.join(container);
-                let store = Arc::clone(self.0.images.store());
+                let this = self.clone();
                 let (asked, sandbox) = (asked.clone(), sandbox.to_owned());
-                let made =
-                    spawn_blocking(move || make(&store, &image, &asked, (&root, &sandbox), &files));
+                let made = spawn_blocking(move || {
+                    make(
+                        &this.0,
+                        (&image, &asked),
+                        host_user,
+                        (&root, &sandbox),
+                        &files,
+                    )
+                });
                 Some(made.await.map_err(|error| error.to_string())??)
             }
             None => None,
@@ -398,7 +417,7 @@ impl Provisioner {
 impl Record {
     pub(super) fn user(&self) -> User {
         let ids = (self.uid, self.gid, self.groups.clone());
-        User::in_image(self.home.clone(), ids)
+        User::in_image(self.home.clone(), ids, self.id_map.clone())
     }
 
     /// The variables of a program in this image that is given `set`.
@@ -463,15 +482,34 @@ fn resolv(dns: &Dns) -> String {
     text
 }
 
+/// Capabilities in a user namespace do not apply to the host's network.
+fn check_host_ports(launch: &Launch) -> Result<(), String> {
+    let lowest = launch.resources.ports().numbers().next();
+    let Some(lowest) = lowest.filter(|port| *port < 1024 && launch.network.own.is_none()) else {
+        return Ok(());
+    };
+    let start = fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start");
+    let start = start.ok().and_then(|text| text.trim().parse().ok());
+    if lowest >= start.unwrap_or(1024) {
+        return Ok(());
+    }
+    Err(format!(
+        "only the host user root can bind port {lowest} on the host's network; publish the port \
+         from a bridge network, or lower the sysctl net.ipv4.ip_unprivileged_port_start"
+    ))
+}
+
 /// Makes the folders of a container with an image, and gives it its sandbox. Blocks.
 fn make(
-    store: &Arc<Store>,
-    image: &allotment_images::Image,
-    asked: &Image,
+    provisioner: &Inner,
+    (image, asked): (&allotment_images::Image, &Image),
+    host_user: Option<Switch>,
     (folder, sandbox): (&Path, &Path),
     files: &Files,
 ) -> Result<Provisioned, String> {
-    let (root, pin) = store
+    let (root, pin) = provisioner
+        .images
+        .store()
         .pin(&image.id)
         .ok_or_else(|| format!("{} was deleted just now; start the task again", asked.name))?;
     let user = asked.user.as_deref().unwrap_or(&image.process.user);
@@ -491,7 +529,27 @@ fn make(
     let otherwise = if asked.in_sandbox { SANDBOX } else { "/" };
     let working_dir = asked.working_dir.as_ref().or(of_image);
     let working_dir = working_dir.map_or(otherwise, String::as_str).to_owned();
+    let id_map = match host_user {
+        Some((host_uid, host_gid, host_groups)) => {
+            let base = provisioner.id_ranges.base_of(host_uid)?;
+            Some(IdMap {
+                uids: Mapping {
+                    main: uid,
+                    host: host_uid,
+                    base,
+                },
+                gids: Mapping {
+                    main: gid,
+                    host: host_gid,
+                    base,
+                },
+                host_groups,
+            })
+        }
+        None => None,
+    };
     let record = Record {
+        id_map,
         image: image.id.clone(),
         process,
         uid,
@@ -507,8 +565,16 @@ fn make(
         for (name, text) in &files.0 {
             fs::write(folder.join("etc").join(name), text)?;
         }
-        if !is_rootless() {
-            chown(sandbox, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
+        let give = |path: &Path, (uid, gid)| {
+            chown(path, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))
+        };
+        if let Some(id_map) = &record.id_map {
+            give(&folder.join("upper"), id_map.root())?;
+            for (name, _) in &files.0 {
+                give(&folder.join("etc").join(name), id_map.root())?;
+            }
+        } else if !is_rootless() {
+            give(sandbox, (uid, gid))?;
         }
         fs::write(folder.join("record"), serde_json::to_vec(&record)?)
     })();
@@ -532,7 +598,11 @@ impl Provisioned {
         let (passwd, group) = (self.root.text("etc/passwd"), self.root.text("etc/group"));
         let identity = identity(asked, &passwd, &group)?;
         let ids = (identity.uid, identity.gid, identity.groups);
-        Ok(User::in_image(identity.home, ids))
+        Ok(User::in_image(
+            identity.home,
+            ids,
+            self.record.id_map.clone(),
+        ))
     }
 
     /// What the launcher makes a container's root of.

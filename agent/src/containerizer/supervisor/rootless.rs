@@ -10,7 +10,7 @@ use nix::unistd::geteuid;
 use serde::{Deserialize, Serialize};
 
 use super::super::protocol::messages;
-use super::sandbox::User;
+use super::user::User;
 use crate::core::network::Network;
 
 /// Its name in the container's folder.

@@ -1,93 +1,21 @@
 //! What is done for a container outside it: its sandbox before, the count of its files after.
 
-use std::fs;
+use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
 use allotment_images::remove::remove_all;
 use allotment_proto::allot;
 use nix::sys::statvfs::statvfs;
-use nix::unistd::{Gid, Uid, chown, geteuid, getgrouplist};
+use nix::unistd::{Gid, Uid, chown};
 
+use super::user::User;
+use super::{permissions, volume_owner};
 use crate::core::{Launch, Owner};
 
 /// The most files that a summary lists.
 const FILES_MAX: usize = 100;
-
-/// A user as tasks need it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct User {
-    pub(crate) name: String,
-    pub(crate) home: String,
-    /// Set when the task has to change to it.
-    pub(crate) switch: Option<(u32, u32, Vec<u32>)>,
-    /// The user and group that it sees itself as, where it cannot be another user.
-    pub(crate) seems: Option<(u32, u32)>,
-}
-
-impl User {
-    /// Who runs in an image: this one of its users, or the agent's own with that one's numbers.
-    pub(crate) fn in_image(home: String, (uid, gid, groups): (u32, u32, Vec<u32>)) -> Self {
-        let is_root = geteuid().is_root();
-        Self {
-            name: String::new(),
-            home,
-            seems: (!is_root).then_some((uid, gid)),
-            switch: is_root.then_some((uid, gid, groups)),
-        }
-    }
-}
-
-impl User {
-    /// Looks up who a task runs as. Without `switch_user` or root that is always the agent's own
-    /// user.
-    ///
-    /// # Errors
-    /// A sentence when there is no such user here.
-    pub(crate) fn find(name: Option<&str>, switch_user: bool) -> Result<Self, String> {
-        let own = geteuid();
-        let named = match name {
-            // Its own number names it where there is no passwd file.
-            Some(name) if switch_user && own.is_root() && name != own.to_string() => {
-                let found = nix::unistd::User::from_name(name)
-                    .map_err(|errno| format!("cannot look up user {name:?}: {}", errno.desc()))?;
-                Some(found.ok_or_else(|| {
-                    format!(
-                        "user {name:?} does not exist on this agent; create it there, or name \
-                         another in the task's or framework's `user`"
-                    )
-                })?)
-            }
-            _ => nix::unistd::User::from_uid(own).ok().flatten(),
-        };
-        let Some(user) = named else {
-            // No entry for our own number: a container without a passwd file.
-            return Ok(Self {
-                name: own.to_string(),
-                home: "/".to_owned(),
-                switch: None,
-                seems: None,
-            });
-        };
-        let switch = if user.uid == own {
-            None
-        } else {
-            let name = std::ffi::CString::new(user.name.clone()).unwrap_or_default();
-            let groups = getgrouplist(&name, user.gid).map_err(|errno| {
-                format!("cannot list groups of {:?}: {}", user.name, errno.desc())
-            })?;
-            let groups = groups.into_iter().map(Gid::as_raw).collect();
-            Some((user.uid.as_raw(), user.gid.as_raw(), groups))
-        };
-        Ok(Self {
-            name: user.name,
-            home: user.dir.to_string_lossy().into_owned(),
-            switch,
-            seems: None,
-        })
-    }
-}
 
 /// Makes the sandbox of a launch; its path.
 ///
@@ -102,15 +30,19 @@ pub(crate) fn make_sandbox(
     let sandbox = work_dir.join(launch.sandbox.folder(&launch.agent));
     let make = || -> io::Result<()> {
         let runs = task.join("runs");
-        // Usually the framework's folder is there and the task's is not.
-        if let Err(error) = fs::create_dir(&task) {
-            match error.kind() {
-                ErrorKind::NotFound => fs::create_dir_all(&task)?,
-                ErrorKind::AlreadyExists => {}
-                _ => return Err(error),
+        let is_new = permissions::make_private(&runs)?;
+        if let Some((uid, gid, _)) = &user.switch
+            && permissions::admit(&runs, (*uid, *gid))?
+            && !is_new
+        {
+            // Another user had this task's or executor's id before.
+            let current = launch.sandbox.run().map(|run| runs.join(run.as_str()));
+            for run in permissions::directories_in(&runs) {
+                if Some(&run) != current.as_ref() {
+                    permissions::set_mode(&run, permissions::PRIVATE)?;
+                }
             }
         }
-        make_dir(&runs)?;
         if let Owner::Nested { parent, .. } = &launch.sandbox.owner {
             // Stays the agent's own: no task may put a link where folders are made next.
             let executors = runs.join(parent.as_str());
@@ -119,15 +51,17 @@ pub(crate) fn make_sandbox(
             make_dir(&executors.join(TASKS))?;
             name_latest(&runs, parent.as_str())?;
         }
-        fs::create_dir(&sandbox)?;
-        own(&sandbox, user)?;
+        // An image's other users, such as a web server's workers, need to read it.
+        let mode = if launch.image.is_some() {
+            0o755
+        } else {
+            permissions::PRIVATE
+        };
+        DirBuilder::new().mode(mode).create(&sandbox)?;
         for volume in &launch.volumes {
-            link_volume(
-                &work_dir.join(&volume.folder),
-                &sandbox.join(&volume.path),
-                user,
-            )?;
+            link_volume(&work_dir.join(&volume.folder), &sandbox.join(&volume.path))?;
         }
+        own(&sandbox, user)?;
         if let Owner::Nested { task, parent, .. } = &launch.sandbox.owner {
             let name = runs.join(parent.as_str()).join(TASKS).join(task.as_str());
             return link_anew(&format!("../{CONTAINERS}/{}", launch.container), &name);
@@ -197,15 +131,8 @@ fn link_anew(target: &str, link: &Path) -> io::Result<()> {
     }
 }
 
-/// Puts a volume into a sandbox. The first user that is not the agent's own becomes its owner, as
-/// in Mesos.
-fn link_volume(volume: &Path, link: &Path, user: &User) -> io::Result<()> {
-    fs::create_dir_all(volume)?;
-    if let Some((uid, gid, _)) = &user.switch
-        && fs::metadata(volume)?.uid() == geteuid().as_raw()
-    {
-        chown(volume, Some(Uid::from_raw(*uid)), Some(Gid::from_raw(*gid)))?;
-    }
+/// Puts a link to a volume into a sandbox.
+fn link_volume(volume: &Path, link: &Path) -> io::Result<()> {
     if let Some(parent) = link.parent() {
         fs::create_dir_all(parent)?;
     }
@@ -215,13 +142,16 @@ fn link_volume(volume: &Path, link: &Path, user: &User) -> io::Result<()> {
 /// Makes an empty folder for a volume; what lies there was left by one that is gone.
 pub(crate) fn make_volume(work_dir: &Path, folder: &str) -> io::Result<()> {
     destroy_volume(work_dir, folder)?;
-    fs::create_dir_all(work_dir.join(folder))
+    let volume = work_dir.join(folder);
+    volume.parent().map(permissions::make_private).transpose()?;
+    fs::create_dir_all(volume)
 }
 
 /// Does away with a volume. It is out of the way before this returns an error or not, so that
 /// another of its name never finds its files.
 pub(crate) fn destroy_volume(work_dir: &Path, folder: &str) -> io::Result<()> {
     let volume = work_dir.join(folder);
+    volume_owner::forget(work_dir, &volume)?;
     let mut destroyed = volume.clone().into_os_string();
     destroyed.push(".destroyed");
     let destroyed = PathBuf::from(destroyed);

@@ -17,9 +17,15 @@ const CHUNK_LEN: usize = 32 * 1024;
 pub(crate) struct Terminal(AsyncFd<OwnedFd>);
 
 impl Terminal {
-    /// Makes one; also the program's side.
-    pub(in super::super) fn open(size: WindowSize) -> io::Result<(Self, OwnedFd)> {
-        let (ours, theirs) = sys::open_terminal(size)?;
+    /// Sets up the new terminal `ours`, or else one of the host; also returns the program's side.
+    pub(in super::super) fn open(
+        ours: Option<OwnedFd>,
+        size: WindowSize,
+    ) -> io::Result<(Self, OwnedFd)> {
+        let (ours, theirs) = match ours {
+            Some(ours) => sys::program_side(&ours, size).map(|theirs| (ours, theirs))?,
+            None => sys::open_terminal(size)?,
+        };
         Ok((Self::of(ours)?, theirs))
     }
 

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::PathBuf;
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use allotment_security::http::{Body, ask};
@@ -16,6 +17,7 @@ use tokio::net::UnixStream;
 
 use crate::core::confinement::{Source, Volume};
 use crate::core::{Launch, external};
+use crate::fetcher::Switch;
 
 /// Attaching a disk of a cloud takes up to a minute or so.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -33,7 +35,11 @@ pub(super) struct VolumePlugins {
 
 impl VolumePlugins {
     /// Has a container's external volumes made and mounted, and adds them to its others.
-    pub(super) async fn mount(&self, launch: &mut Launch) -> Result<(), String> {
+    pub(super) async fn mount(
+        &self,
+        launch: &mut Launch,
+        host_user: Option<&Switch>,
+    ) -> Result<(), String> {
         let container = launch.container.as_str();
         let mut asked = Vec::new();
         for volume in external::of(&launch.environment)? {
@@ -45,7 +51,7 @@ impl VolumePlugins {
                     self.ask(driver, "Create", &create).await?;
                 }
                 asked.push((driver.clone(), name.clone()));
-                fs::create_dir_all(&self.records)?;
+                super::permissions::make_private(&self.records)?;
                 fs::write(self.records.join(container), serde_json::to_vec(&asked)?)?;
                 let mount = json!({ "Name": name, "ID": container });
                 let answer = self.ask(driver, "Mount", &mount).await?;
@@ -59,6 +65,12 @@ impl VolumePlugins {
             let place = mounted.await.map_err(|error| {
                 format!("the external volume {name:?} of {driver} cannot be had: {error:#}")
             })?;
+            if let Some((uid, gid, _)) = host_user.filter(|_| !volume.read_only)
+                && is_unused(Path::new(&place))
+                && let Err(error) = chown(&place, Some(*uid), Some(*gid))
+            {
+                tracing::warn!(driver, name, %error, "cannot give a new external volume to its task's user");
+            }
             launch.confinement.volumes.push(Volume {
                 container_path: volume.container_path,
                 read_only: volume.read_only,
@@ -122,6 +134,15 @@ impl VolumePlugins {
         let answered = tokio::time::timeout(ANSWER_TIMEOUT, asked).await;
         answered.context("the plugin does not answer")?
     }
+}
+
+/// Whether a volume is as a plugin creates it: empty, and owned by root.
+fn is_unused(volume: &Path) -> bool {
+    let is_empty = |mut entries: fs::ReadDir| {
+        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+    };
+    fs::metadata(volume).is_ok_and(|found| found.uid() == 0)
+        && fs::read_dir(volume).is_ok_and(is_empty)
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -67,7 +67,7 @@ const CAP_VERSION_3: u32 = 0x2008_0522;
 const SECBIT_NOROOT: c_ulong = 1;
 
 #[expect(unsafe_code, reason = "prctl has no safe wrapper for these")]
-fn prctl(option: libc::c_int, a: c_ulong, b: c_ulong) -> Result<(), Errno> {
+pub(super) fn prctl(option: libc::c_int, a: c_ulong, b: c_ulong) -> Result<(), Errno> {
     // SAFETY: none of the options used here takes a pointer.
     Errno::result(unsafe { libc::prctl(option, a, b, 0 as c_ulong, 0 as c_ulong) }).map(drop)
 }

@@ -1,5 +1,6 @@
 //! The few system calls that safe wrappers do not offer; all `unsafe` code of the agent is here,
-//! in `spawn`, which starts a task, `harden`, which takes powers from it, `mounts` and `pidfd`. `terminal`: pseudo terminals.
+//! in `spawn`, which starts a task, `harden`, which takes powers from it, `mounts` and `pidfd`.
+//! `terminal`: pseudo terminals. `fs_user`: file access as another user.
 //!
 //! What makes the blocks sound is said beside each. Two facts hold for all of them: the launcher
 //! and every container init have exactly one thread, so no lock can be held by somebody else at
@@ -16,18 +17,21 @@ use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
 use tokio::io::unix::AsyncFd;
 
+mod fs_user;
 mod harden;
 mod mounts;
 mod pidfd;
 mod spawn;
 mod terminal;
 
+pub(super) use fs_user::with_file_owner;
+pub(crate) use fs_user::with_fs_user;
 pub(super) use harden::{Capabilities, Hardening, Instruction, RlimitKind, try_filter};
-pub(super) use mounts::{Refuses, attach, clone_tree, restrict, restrict_path};
+pub(super) use mounts::{Refuses, attach, clone_tree, map_ids, restrict, restrict_path};
 pub(super) use pidfd::{began_by, pidfd_getfd, pidfd_kill, pidfd_open, since_boot};
 pub(super) use spawn::{ChildStack, Credentials, Entrance, Stage, Streams, TaskPlan, spawn_task};
 pub(crate) use terminal::WindowSize;
-pub(super) use terminal::{is_terminal, open_terminal, resize_terminal};
+pub(super) use terminal::{is_terminal, open_terminal, program_side, resize_terminal};
 
 /// Takes ownership of a descriptor that this process was started with.
 ///
@@ -268,7 +272,7 @@ pub(super) fn wait_signal(set: &SigSet) -> Result<(c_int, libc::pid_t), Errno> {
 )]
 pub(crate) fn act_as(uid: u32, gid: u32, groups: &[u32]) -> Result<(), Errno> {
     // SAFETY: the bare calls change the calling thread only; the pointer is to a live slice. The
-    // caller lets the thread end, so nobody else meets its changed credentials.
+    // caller lets the thread end or changes it back, so nobody else meets its credentials.
     unsafe {
         Errno::result(libc::syscall(
             libc::SYS_setgroups,

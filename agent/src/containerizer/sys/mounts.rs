@@ -13,6 +13,9 @@ const NO_SETUID: u64 = 0x2;
 /// `MOUNT_ATTR_NODEV`.
 const NO_DEVICES: u64 = 0x4;
 
+/// `MOUNT_ATTR_IDMAP`.
+const ID_MAPPED: u64 = 0x10_0000;
+
 /// What a mount refuses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum Refuses {
@@ -69,9 +72,29 @@ pub(in super::super) fn clone_tree(place: BorrowedFd<'_>) -> Result<OwnedFd, Err
 }
 
 /// Makes a tree of mounts refuse something, all mounts below it too.
-#[expect(unsafe_code, reason = "mount_setattr has no safe wrapper")]
 pub(in super::super) fn restrict(tree: BorrowedFd<'_>, refuses: Refuses) -> Result<(), Errno> {
-    let attr = MountAttr::new(refuses);
+    set_attributes(tree, MountAttr::new(refuses))
+}
+
+/// Makes a detached tree show each file's owner as the host id that this user namespace gives it.
+///
+/// # Errors
+/// `EINVAL` if the file system has no id-mapped mounts.
+pub(in super::super) fn map_ids(
+    tree: BorrowedFd<'_>,
+    namespace: BorrowedFd<'_>,
+) -> Result<(), Errno> {
+    let attr = MountAttr {
+        set: ID_MAPPED,
+        clear: 0,
+        propagation: 0,
+        userns_fd: u64::try_from(namespace.as_raw_fd()).map_err(|_| Errno::EBADF)?,
+    };
+    set_attributes(tree, attr)
+}
+
+#[expect(unsafe_code, reason = "mount_setattr has no safe wrapper")]
+fn set_attributes(tree: BorrowedFd<'_>, attr: MountAttr) -> Result<(), Errno> {
     // SAFETY: `attr` outlives the call and its true size is passed with it.
     Errno::result(unsafe {
         libc::syscall(

@@ -5,7 +5,8 @@ use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
-use nix::unistd::Pid;
+use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
+use nix::unistd::{Pid, chdir, fchdir};
 
 use super::exit_now;
 use super::harden;
@@ -34,6 +35,7 @@ pub(in super::super) enum Stage {
     Network,
     WorkingDir,
     UserNamespace,
+    Sandbox,
 }
 
 impl Stage {
@@ -59,18 +61,21 @@ impl Stage {
             Self::Network,
             Self::WorkingDir,
             Self::UserNamespace,
+            Self::Sandbox,
         ]
         .into_iter()
         .find(|stage| *stage as i32 == number)
     }
 }
 
-/// The user that a task runs as.
+/// The user that a task runs as, by host ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in super::super) struct Credentials {
     pub(in super::super) uid: u32,
     pub(in super::super) gid: u32,
     pub(in super::super) groups: Vec<u32>,
+    /// Its uid and gid inside the container's user namespace, if there is one.
+    pub(in super::super) inside: Option<(u32, u32)>,
 }
 
 /// A file that moves its writer into a cgroup when `0` is written to it.
@@ -114,6 +119,10 @@ pub(in super::super) struct TaskPlan {
     hardening: Hardening,
     /// The file of the sandbox that it reads where it is given nothing else; `None`: nothing.
     stdin: Option<CString>,
+    /// Entered if [`Credentials::inside`] is set.
+    user_namespace: Option<OwnedFd>,
+    /// No link is followed on the way to `directory`.
+    refuses_links: bool,
 }
 
 /// A list of C strings as the kernel wants it: pointers with a null at the end.
@@ -150,12 +159,30 @@ impl TaskPlan {
             die_with_init,
             hardening,
             stdin: None,
+            user_namespace: None,
+            refuses_links: false,
         }
     }
 
     /// The same with a file of the sandbox as its standard input.
     pub(in super::super) fn reading(self, stdin: Option<CString>) -> Self {
         Self { stdin, ..self }
+    }
+
+    /// The same with the container's user namespace.
+    pub(in super::super) fn entering(self, user_namespace: Option<OwnedFd>) -> Self {
+        Self {
+            user_namespace,
+            ..self
+        }
+    }
+
+    /// The same for a sandbox inside another, whose task may have replaced it with a link.
+    pub(in super::super) fn refusing_links(self, refuses_links: bool) -> Self {
+        Self {
+            refuses_links,
+            ..self
+        }
     }
 
     /// The sandbox.
@@ -175,10 +202,11 @@ impl TaskPlan {
 
     /// Descriptors that have to stay open until it is started.
     pub(in super::super) fn descriptors(&self) -> impl Iterator<Item = c_int> {
-        self.cgroups.iter().filter_map(|entrance| match entrance {
+        let cgroups = self.cgroups.iter().filter_map(|entrance| match entrance {
             Entrance::Path(_) => None,
             Entrance::Open(fd) => Some(fd.as_raw_fd()),
-        })
+        });
+        cgroups.chain(self.user_namespace.iter().map(AsRawFd::as_raw_fd))
     }
 
     /// The paths that are tried, in order.
@@ -313,18 +341,32 @@ fn become_task(handover: &Handover<'_>) -> Stage {
     if unsafe { libc::setsid() } < 0 {
         return Stage::Session;
     }
-    if unsafe { libc::chdir(plan.directory.as_ptr()) } != 0 {
+    let is_id_mapped = plan
+        .credentials
+        .as_ref()
+        .is_some_and(|user| user.inside.is_some());
+    // As root, because the user may have no permission for the directories above the sandbox.
+    if !is_id_mapped && !enter_sandbox(plan) {
+        return Stage::Directory;
+    }
+    if let Some(user) = &plan.credentials {
+        // The names of the standard streams may be volumes, so they are opened as the user.
+        if super::act_as(user.uid, user.gid, &user.groups).is_err() {
+            return Stage::Credentials;
+        }
+    }
+    if is_id_mapped && !enter_sandbox(plan) {
         return Stage::Directory;
     }
     unsafe { libc::umask(0o022) };
     if !direct_input(handover) || !direct_outputs(handover) {
         return Stage::Output;
     }
-    if let Some(folder) = &plan.working_dir
-        && unsafe { libc::chdir(folder.as_ptr()) } != 0
-    {
-        return Stage::WorkingDir;
-    }
+    let enter_working_dir = || {
+        let directory = plan.working_dir.as_ref();
+        directory.is_none_or(|directory| unsafe { libc::chdir(directory.as_ptr()) } == 0)
+    };
+    let is_in_working_dir = enter_working_dir();
     let limit = libc::rlimit {
         rlim_cur: plan.open_files.0,
         rlim_max: plan.open_files.1,
@@ -337,6 +379,29 @@ fn become_task(handover: &Handover<'_>) -> Stage {
             return Stage::Limits;
         }
     }
+    let mut ids = None;
+    if let Some(user) = &plan.credentials {
+        if user.inside.is_some() {
+            let namespace = plan.user_namespace.as_ref().map_or(-1, AsRawFd::as_raw_fd);
+            // The kernel drops capabilities only when the namespace's own root changes its uid.
+            let entered = unsafe {
+                libc::setns(namespace, libc::CLONE_NEWUSER) == 0
+                    && libc::syscall(libc::SYS_setresgid, 0, 0, 0) == 0
+                    && libc::syscall(libc::SYS_setresuid, 0, 0, 0) == 0
+            };
+            if !entered {
+                return Stage::UserNamespace;
+            }
+        }
+        ids = user.inside.or(Some((user.uid, user.gid)));
+    }
+    if !is_in_working_dir {
+        // As in Docker, it is enough that the container's root can enter it.
+        unsafe { libc::syscall(libc::SYS_setfsuid, 0) };
+        if !enter_working_dir() {
+            return Stage::WorkingDir;
+        }
+    }
     let bounded = hardening
         .capabilities
         .as_ref()
@@ -344,17 +409,16 @@ fn become_task(handover: &Handover<'_>) -> Stage {
     if bounded.is_err() {
         return Stage::Capabilities;
     }
-    if let Some(user) = &plan.credentials {
+    if let Some((uid, gid)) = ids {
         let became = unsafe {
-            libc::syscall(libc::SYS_setgroups, user.groups.len(), user.groups.as_ptr()) == 0
-                && libc::syscall(libc::SYS_setresgid, user.gid, user.gid, user.gid) == 0
-                && libc::syscall(libc::SYS_setresuid, user.uid, user.uid, user.uid) == 0
+            libc::syscall(libc::SYS_setresgid, gid, gid, gid) == 0
+                && libc::syscall(libc::SYS_setresuid, uid, uid, uid) == 0
         };
         if !became {
             return Stage::Credentials;
         }
     }
-    let root = plan.credentials.as_ref().is_none_or(|user| user.uid == 0);
+    let root = ids.is_none_or(|(uid, _)| uid == 0);
     let settled = hardening
         .capabilities
         .as_ref()
@@ -389,6 +453,19 @@ fn become_task(handover: &Handover<'_>) -> Stage {
     }
     execute(handover);
     Stage::Exec
+}
+
+/// Makes the sandbox the current directory; false with `errno` set when that fails.
+fn enter_sandbox(plan: &TaskPlan) -> bool {
+    if !plan.refuses_links {
+        return chdir(plan.directory.as_c_str()).is_ok();
+    }
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
+    openat2(AT_FDCWD, plan.directory.as_c_str(), how)
+        .and_then(fchdir)
+        .is_ok()
 }
 
 /// Makes stdin what it is to be; false with `errno` set when that fails.
@@ -437,11 +514,6 @@ fn direct_outputs(handover: &Handover<'_>) -> bool {
             libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND | libc::O_NOFOLLOW | libc::O_CLOEXEC;
         let fd = unsafe { libc::open(name.as_ptr(), flags, 0o644 as libc::c_uint) };
         if fd < 0 || unsafe { libc::dup2(fd, number) } < 0 {
-            return false;
-        }
-        if let Some(user) = &handover.plan.credentials
-            && unsafe { libc::fchown(fd, user.uid, user.gid) } != 0
-        {
             return false;
         }
     }

@@ -9,6 +9,10 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
+const FLAGS: OpenptFlags = OpenptFlags::RDWR
+    .union(OpenptFlags::NOCTTY)
+    .union(OpenptFlags::CLOEXEC);
+
 /// The size of a terminal in characters; the kernel and programs take zero for "unknown".
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct WindowSize {
@@ -18,13 +22,18 @@ pub(crate) struct WindowSize {
 
 /// Our side, which does not block, and the program's.
 pub(in super::super) fn open_terminal(size: WindowSize) -> io::Result<(OwnedFd, OwnedFd)> {
-    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
-    let ours = openpt(flags)?;
-    unlockpt(&ours)?;
-    let theirs = ioctl_tiocgptpeer(&ours, flags)?;
-    resize_terminal(&ours, size)?;
-    rustix::fs::fcntl_setfl(&ours, rustix::fs::OFlags::NONBLOCK)?;
+    let ours = openpt(FLAGS)?;
+    let theirs = program_side(&ours, size)?;
     Ok((ours, theirs))
+}
+
+/// Opens the program's side of a new terminal, and makes our side non-blocking.
+pub(in super::super) fn program_side(ours: &OwnedFd, size: WindowSize) -> io::Result<OwnedFd> {
+    unlockpt(ours)?;
+    let theirs = ioctl_tiocgptpeer(ours, FLAGS)?;
+    resize_terminal(ours, size)?;
+    rustix::fs::fcntl_setfl(ours, rustix::fs::OFlags::NONBLOCK)?;
+    Ok(theirs)
 }
 
 /// Whether this is our side of a terminal.

@@ -219,6 +219,7 @@ fn account(
             .principal
             .as_deref()
             .filter(|name| *name != framework.name),
+        command.and_then(|command| command.host_user.as_deref()),
         command.and_then(|command| command.user.as_deref()),
         Some(framework.user.as_str()),
         framework.principal.as_deref(),

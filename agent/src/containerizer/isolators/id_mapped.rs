@@ -1,0 +1,84 @@
+//! The user namespace of a container with an image whose host user is not root.
+//!
+//! Only the task's processes enter it. The init and the container's other namespaces belong to the
+//! host's user namespace, so root in the container cannot change mounts or the network.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::path::Path;
+
+use nix::fcntl::OFlag;
+use nix::sched::CloneFlags;
+use nix::sys::wait::waitpid;
+use nix::unistd::{Pid, pipe2, read};
+
+use super::super::protocol::id_map::IdMap;
+use super::super::sys;
+use super::super::sys::Fork;
+
+/// Above the descriptors that have fixed numbers in an init.
+const FIRST_FREE_FD: i32 = 10;
+
+/// Creates the namespace.
+///
+/// # Errors
+/// A sentence.
+pub(super) fn create(id_map: &IdMap) -> Result<OwnedFd, String> {
+    try_create(id_map).map_err(|error| {
+        format!(
+            "cannot create a user namespace for the container: {error}; raise the sysctl \
+             user.max_user_namespaces and run the agent outside a user namespace, or set the \
+             task's host user to root"
+        )
+    })
+}
+
+/// A namespace needs a process until it has been opened.
+fn try_create(id_map: &IdMap) -> io::Result<OwnedFd> {
+    let (waits, ends) = pipe2(OFlag::O_CLOEXEC)?;
+    let Fork::Parent(pid) = sys::fork_into(CloneFlags::CLONE_NEWUSER)? else {
+        sys::close_all_but(vec![waits.as_raw_fd()]);
+        let _ = read(&waits, &mut [0]);
+        sys::exit_now(0)
+    };
+    let opened = fs::write(format!("/proc/{pid}/uid_map"), id_map.uids.lines())
+        .and_then(|()| fs::write(format!("/proc/{pid}/gid_map"), id_map.gids.lines()))
+        .and_then(|()| File::open(format!("/proc/{pid}/ns/user")));
+    drop(ends);
+    waitpid(pid, None)?;
+    Ok(sys::dup_above(opened?.as_fd(), FIRST_FREE_FD)?)
+}
+
+/// The namespace of a running container, which its init keeps open.
+///
+/// # Errors
+/// The init has exited.
+pub(in super::super) fn user_namespace_of(init: Pid) -> io::Result<OwnedFd> {
+    for entry in fs::read_dir(format!("/proc/{init}/fd"))? {
+        let path = entry?.path();
+        if fs::read_link(&path).is_ok_and(|link| link.to_string_lossy().starts_with("user:[")) {
+            return Ok(File::open(path)?.into());
+        }
+    }
+    Err(io::ErrorKind::NotFound.into())
+}
+
+/// A detached mount of the image layers in which their owners are those of the namespace.
+///
+/// # Errors
+/// A sentence.
+pub(super) fn layers(directory: &Path, namespace: BorrowedFd<'_>) -> Result<OwnedFd, String> {
+    let mapped = || -> io::Result<OwnedFd> {
+        let tree = sys::clone_tree(File::open(directory)?.as_fd())?;
+        sys::map_ids(tree.as_fd(), namespace)?;
+        Ok(tree)
+    };
+    mapped().map_err(|error| {
+        format!(
+            "cannot create an id-mapped mount of {}: {error}; put the agent's work directory on \
+             ext4, xfs or btrfs with Linux 5.19 or later, or set the task's host user to root",
+            directory.display()
+        )
+    })
+}

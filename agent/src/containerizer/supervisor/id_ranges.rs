@@ -1,0 +1,107 @@
+//! Assigns each host user a range of host ids for the other users of its images.
+//!
+//! Files in volumes keep these ids, so an assignment is permanent. The ranges lie above 2^31, which
+//! `useradd`, SSSD and systemd leave unused.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use super::super::protocol::id_map::RANGE_LEN;
+
+const FIRST: u32 = 1 << 31;
+/// The last 65,536 ids include `nobody` of some systems and the invalid id.
+const N_RANGES: u32 = (1 << 15) - 1;
+
+/// The first id of each range, by the host user's uid.
+type Assigned = BTreeMap<u32, u32>;
+
+#[derive(Debug)]
+pub(super) struct IdRanges {
+    file: PathBuf,
+    /// Read on first use.
+    assigned: Mutex<Option<Assigned>>,
+}
+
+impl IdRanges {
+    pub(super) fn new(work_dir: &Path) -> Self {
+        Self {
+            file: work_dir.join("meta/id-ranges.json"),
+            assigned: Mutex::default(),
+        }
+    }
+
+    /// The first id of this host user's range. Blocks.
+    ///
+    /// # Errors
+    /// A sentence.
+    pub(super) fn base_of(&self, uid: u32) -> Result<u32, String> {
+        self.assign(uid).map_err(|error| {
+            format!(
+                "cannot assign an id range to uid {uid} in {}: {error}; check that file and its disk",
+                self.file.display()
+            )
+        })
+    }
+
+    fn assign(&self, uid: u32) -> io::Result<u32> {
+        let mut cached = self.assigned.lock().unwrap_or_else(PoisonError::into_inner);
+        // After an error the file is read again.
+        let mut assigned = cached.take().map_or_else(|| self.read(), Ok)?;
+        let base = match assigned.get(&uid) {
+            Some(base) => *base,
+            None => {
+                let base =
+                    choose(uid, &assigned).ok_or_else(|| io::Error::other("all are taken"))?;
+                assigned.insert(uid, base);
+                self.write(&assigned)?;
+                base
+            }
+        };
+        *cached = Some(assigned);
+        Ok(base)
+    }
+
+    fn read(&self) -> io::Result<Assigned> {
+        match fs::read(&self.file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Assigned::new()),
+            other => Ok(serde_json::from_slice(&other?)?),
+        }
+    }
+
+    fn write(&self, assigned: &Assigned) -> io::Result<()> {
+        let draft = self.file.with_extension("new");
+        let mut file = File::create(&draft)?;
+        file.write_all(&serde_json::to_vec(assigned)?)?;
+        file.sync_all()?;
+        fs::rename(&draft, &self.file)?;
+        File::open(self.file.with_file_name("."))?.sync_all()
+    }
+}
+
+/// The search starts at a range derived from the uid, so that agents normally agree.
+fn choose(uid: u32, assigned: &Assigned) -> Option<u32> {
+    let taken: BTreeSet<u32> = assigned.values().copied().collect();
+    (0..N_RANGES)
+        .map(|step| FIRST + (uid % N_RANGES + step) % N_RANGES * RANGE_LEN)
+        .find(|base| !taken.contains(base) && !(*base..base + RANGE_LEN).contains(&uid))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn colliding_users_get_different_ranges_and_keep_them() {
+        let work_dir = tempfile::tempdir().unwrap();
+        fs::create_dir(work_dir.path().join("meta")).unwrap();
+        let users = [N_RANGES - 1, 2 * N_RANGES - 1];
+        let ranges = IdRanges::new(work_dir.path());
+        let bases = users.map(|uid| ranges.base_of(uid).unwrap());
+        assert_eq!(bases, [0xFFFE_0000, FIRST]);
+        let restarted = IdRanges::new(work_dir.path());
+        assert_eq!(restarted.base_of(users[1]).unwrap(), FIRST);
+    }
+}

@@ -1,0 +1,188 @@
+//! The user of a container, on the host and in its image.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use allotment_security::accounts::{self, Account};
+use nix::unistd::geteuid;
+
+use super::super::protocol::id_map::IdMap;
+use crate::fetcher::Switch;
+
+/// In the work directory: `passwd` and `group` for each dynamic account.
+pub(super) const ACCOUNTS: &str = "accounts";
+
+/// A user as tasks need it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct User {
+    pub(crate) name: String,
+    pub(crate) home: String,
+    /// Set when the task has to change to it. With `id_map`, these are ids inside the container.
+    pub(crate) switch: Option<Switch>,
+    /// The user and group that it sees itself as, where it cannot be another user.
+    pub(crate) seems: Option<(u32, u32)>,
+    /// It is a user of an image.
+    pub(super) has_image: bool,
+    /// Set in an image whose host user is not root.
+    pub(super) id_map: Option<IdMap>,
+    /// No user database of the host has it.
+    pub(super) is_dynamic: bool,
+}
+
+impl User {
+    /// Who runs in an image: this one of its users, or the agent's own with that one's numbers.
+    pub(super) fn in_image(
+        home: String,
+        (uid, gid, groups): Switch,
+        id_map: Option<IdMap>,
+    ) -> Self {
+        let is_root = geteuid().is_root();
+        Self {
+            home,
+            seems: (!is_root).then_some((uid, gid)),
+            switch: is_root.then_some((uid, gid, groups)),
+            has_image: true,
+            id_map,
+            ..Self::default()
+        }
+    }
+
+    /// Looks up who a task runs as. Without `switch_user` or root that is always the agent's own
+    /// user. Blocks.
+    ///
+    /// # Errors
+    /// A sentence when there is no such user here.
+    pub(crate) fn find(name: Option<&str>, switch_user: bool) -> Result<Self, String> {
+        let own = geteuid();
+        // Its own number names it where there is no passwd file.
+        let is_other = |name: &&str| *name != Self::own().name && *name != own.to_string();
+        let Some(name) = name
+            .filter(|_| switch_user && own.is_root())
+            .filter(is_other)
+        else {
+            return Ok(Self::own().clone());
+        };
+        look_up(name)?.map(Self::of).ok_or_else(|| {
+            format!(
+                "user {name:?} does not exist on this agent; create it there, or name another in \
+                 the task's or framework's `user`"
+            )
+        })
+    }
+
+    /// Looks up the host user of a task with an image, which may be in one of Docker's forms:
+    /// `name[:group]` is that account, and `uid[:gid]` needs none. Blocks.
+    ///
+    /// # Errors
+    /// A sentence when there is no such user here.
+    pub(super) fn find_for_image(name: Option<&str>, switch_user: bool) -> Result<Self, String> {
+        let Some(name) = name.filter(|_| switch_user && geteuid().is_root()) else {
+            return Self::find(None, switch_user);
+        };
+        let (user, group) = name.split_once(':').unwrap_or((name, ""));
+        let account = match user.parse::<u32>() {
+            Ok(uid) => {
+                let of_account = || Some(look_up(&accounts::user_name(uid)?).ok()??.gid);
+                let gid = group.parse().ok().or_else(of_account).unwrap_or(uid);
+                Some(Account {
+                    name: user.to_owned(),
+                    uid,
+                    gid,
+                    groups: vec![gid],
+                    home: "/".to_owned(),
+                    is_dynamic: false,
+                })
+            }
+            Err(_) => look_up(user)?,
+        };
+        account.map(Self::of).ok_or_else(|| {
+            format!(
+                "the host user {user:?} does not exist on this agent; create it there, or set the \
+                 task's `host_user` to an account that does"
+            )
+        })
+    }
+
+    /// The agent's own user.
+    fn own() -> &'static Self {
+        static OWN: OnceLock<User> = OnceLock::new();
+        OWN.get_or_init(|| {
+            let name = accounts::current_user();
+            let account = accounts::by_name(&name).ok().flatten();
+            Self {
+                name,
+                home: account.map_or_else(|| "/".to_owned(), |account| account.home),
+                ..Self::default()
+            }
+        })
+    }
+
+    fn of(account: Account) -> Self {
+        let is_own = account.uid == geteuid().as_raw();
+        Self {
+            name: account.name,
+            home: account.home,
+            switch: (!is_own).then_some((account.uid, account.gid, account.groups)),
+            is_dynamic: account.is_dynamic,
+            ..Self::default()
+        }
+    }
+
+    /// The host ids with which files are accessed for it; `None`: the agent's own.
+    pub(super) fn on_host(&self) -> Option<Switch> {
+        self.id_map
+            .as_ref()
+            .map(IdMap::host_user)
+            .or_else(|| self.switch.clone())
+    }
+
+    /// The directory with the `passwd` and `group` of a dynamic account.
+    pub(super) fn account_files(&self, work_dir: &Path) -> Option<PathBuf> {
+        self.is_dynamic
+            .then(|| work_dir.join(ACCOUNTS).join(&self.name))
+    }
+
+    /// Brings its [`account_files`](Self::account_files) up to date with the host's. Blocks.
+    ///
+    /// # Errors
+    /// A sentence.
+    pub(super) fn write_account_files(&self, work_dir: &Path) -> Result<(), String> {
+        let (Some(directory), Some((id, ..))) = (self.account_files(work_dir), &self.switch) else {
+            return Ok(());
+        };
+        let name = &self.name;
+        let entries = [
+            ("passwd", format!("{name}:x:{id}:{id}::/:/bin/sh\n")),
+            ("group", format!("{name}:x:{id}:\n")),
+        ];
+        let write = |(file, entry): (&str, String)| -> io::Result<()> {
+            let mut text = fs::read(Path::new("/etc").join(file))?;
+            if !text.ends_with(b"\n") {
+                text.push(b'\n');
+            }
+            text.extend(entry.as_bytes());
+            let path = directory.join(file);
+            if fs::read(&path).is_ok_and(|known| known == text) {
+                return Ok(());
+            }
+            // Running tasks have the file mounted, so it is replaced and not rewritten.
+            let draft = path.with_extension("new");
+            fs::create_dir_all(&directory)?;
+            fs::write(&draft, text)?;
+            super::permissions::set_mode(&draft, 0o644)?;
+            fs::rename(draft, path)
+        };
+        entries.into_iter().try_for_each(write).map_err(|error| {
+            format!(
+                "cannot write the account files in {}: {error}",
+                directory.display()
+            )
+        })
+    }
+}
+
+fn look_up(name: &str) -> Result<Option<Account>, String> {
+    accounts::by_name(name).map_err(|error| format!("cannot look up user {name:?}: {error}"))
+}

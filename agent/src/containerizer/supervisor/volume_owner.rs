@@ -1,0 +1,330 @@
+//! Hands a persistent volume to the host user of the task that the master gave it to.
+//!
+//! `meta/volumes/roles/ROLE/ID` records the last user's ids. When they differ from the next user's,
+//! the volume's files are chowned, unless a container still uses them. A volume without a record
+//! comes from an older version or from root's tasks, whose images used host ids directly.
+
+use std::collections::BTreeMap;
+use std::ffi::{CStr, CString};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use nix::fcntl::AtFlags;
+use nix::unistd::{Gid, Uid, fchownat};
+use rustix::fs::{CWD, Dir, FileType, Mode, OFlags, fstat, openat};
+use serde::{Deserialize, Serialize};
+
+use super::super::protocol::id_map::{Mapping, RANGE_LEN};
+use super::containers::Live;
+use super::permissions;
+use super::user::User;
+use crate::core::confinement::Source;
+use crate::core::{ContainerId, Launch};
+
+/// One use of a persistent volume.
+#[derive(Debug, Clone)]
+pub(super) struct Use {
+    volume: PathBuf,
+    /// The task reaches it through a link instead of a mount.
+    is_linked: bool,
+    read_only: bool,
+}
+
+impl Use {
+    /// The persistent volumes of a container, without external ones.
+    pub(super) fn all(launch: &Launch, work_dir: &Path) -> Vec<Self> {
+        let linked = launch.volumes.iter().map(|volume| Self {
+            volume: work_dir.join(&volume.folder),
+            is_linked: true,
+            read_only: false,
+        });
+        let mounted = launch
+            .confinement
+            .volumes
+            .iter()
+            .filter_map(|volume| match &volume.source {
+                Some(Source::Persistent(path)) => Some(Self {
+                    volume: path.into(),
+                    is_linked: false,
+                    read_only: volume.read_only,
+                }),
+                _ => None,
+            });
+        linked
+            .chain(mounted)
+            .filter(|_| launch.nested.is_none())
+            .collect()
+    }
+}
+
+/// Which uids or gids the files of a volume have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Ids {
+    /// The host user's.
+    host: u32,
+    /// The mapping of the last image; `None`: its ids were host ids, or there was no image.
+    image: Option<Mapping>,
+}
+
+impl Ids {
+    /// The id that a file gets when the volume passes from `self` to `next`. The results stay as they
+    /// are when this is repeated, so an interrupted change can be run again.
+    fn shift(self, next: Self, id: u32) -> u32 {
+        if id == self.host || id == next.host {
+            return next.host;
+        }
+        let Some(to) = next.image else {
+            return id;
+        };
+        let base = self.image.map_or(0, |image| image.base);
+        let inside = id
+            .checked_sub(base)
+            .filter(|id| *id < RANGE_LEN || base == 0);
+        inside.and_then(|id| to.host_id(id)).unwrap_or(id)
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Record {
+    uids: Ids,
+    gids: Ids,
+    is_linked: bool,
+    /// The last container that could write to it.
+    writer: Option<String>,
+}
+
+/// Changes the owners of an agent's persistent volumes.
+#[derive(Debug, Clone)]
+pub(super) struct VolumeOwners {
+    work_dir: PathBuf,
+    live: Arc<Mutex<Live>>,
+    turns: Arc<Mutex<BTreeMap<PathBuf, Arc<Mutex<()>>>>>,
+}
+
+impl VolumeOwners {
+    pub(super) fn new(work_dir: &Path, live: Arc<Mutex<Live>>) -> Self {
+        Self {
+            work_dir: work_dir.to_owned(),
+            live,
+            turns: Arc::default(),
+        }
+    }
+
+    /// Prepares a volume for a container of `user`. Blocks.
+    ///
+    /// # Errors
+    /// A sentence.
+    pub(super) fn claim(
+        &self,
+        used: &Use,
+        container: &ContainerId,
+        user: &User,
+    ) -> Result<(), String> {
+        let turn = {
+            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+            Arc::clone(turns.entry(used.volume.clone()).or_default())
+        };
+        let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+        self.try_claim(used, container, user).map_err(|error| {
+            format!(
+                "cannot give the persistent volume {} to the task's host user: {error}",
+                used.volume.display()
+            )
+        })
+    }
+
+    fn try_claim(&self, used: &Use, container: &ContainerId, user: &User) -> io::Result<()> {
+        let volume = &used.volume;
+        let role = volume.parent().ok_or(ErrorKind::InvalidInput)?;
+        permissions::make_private(role)?;
+        fs::create_dir_all(volume)?;
+        let Some((uid, gid, _)) = user.on_host() else {
+            return Ok(());
+        };
+        if used.is_linked {
+            // Other users of links pass through the same directory.
+            for sibling in permissions::directories_in(role) {
+                permissions::set_mode(&sibling, permissions::PRIVATE)?;
+            }
+            permissions::admit(role, (uid, gid))?;
+        }
+        let path = record_path(&self.work_dir, volume);
+        let record = read(&path);
+        let is_root_image = user.has_image && user.id_map.is_none();
+        let last = match &record {
+            Some(record) if self.is_running(record.writer.as_deref()) => return Ok(()),
+            Some(record) => [record.uids, record.gids],
+            None if is_root_image => return Ok(()),
+            // The owner of an image's volume may be any of its users.
+            None if user.id_map.is_some() => [uid, gid].map(|host| Ids { host, image: None }),
+            None => {
+                let top = fs::metadata(volume)?;
+                [top.uid(), top.gid()].map(|host| Ids { host, image: None })
+            }
+        };
+        let images = match &user.id_map {
+            Some(id_map) => [Some(id_map.uids), Some(id_map.gids)],
+            None if is_root_image => [uid, gid].map(|main| {
+                Some(Mapping {
+                    main,
+                    host: main,
+                    base: 0,
+                })
+            }),
+            None => last.map(|ids| ids.image),
+        };
+        let [uids, gids] =
+            [(uid, images[0]), (gid, images[1])].map(|(host, image)| Ids { host, image });
+        if last != [uids, gids] {
+            let next = [uids, gids].map(|ids| Ids {
+                image: ids.image.filter(|_| user.has_image),
+                ..ids
+            });
+            chown_tree(volume, |uid, gid| {
+                (last[0].shift(next[0], uid), last[1].shift(next[1], gid))
+            })?;
+        }
+        if is_root_image {
+            return forget(&self.work_dir, volume);
+        }
+        let record = Record {
+            uids,
+            gids,
+            is_linked: used.is_linked,
+            writer: (!used.read_only).then(|| container.to_string()),
+        };
+        let draft = path.with_file_name(format!(".{container}"));
+        fs::create_dir_all(path.parent().ok_or(ErrorKind::InvalidInput)?)?;
+        fs::write(&draft, serde_json::to_vec(&record)?)?;
+        fs::File::open(&draft)?.sync_all()?;
+        fs::rename(draft, path)
+    }
+
+    fn is_running(&self, container: Option<&str>) -> bool {
+        let mut live = self.live.lock().unwrap_or_else(PoisonError::into_inner);
+        let id = container.and_then(ContainerId::parse);
+        id.is_some_and(|id| live.get(&id).is_some_and(|(_, container)| !container.ended))
+    }
+}
+
+/// Whether a running task may reach this volume through a link.
+pub(super) fn may_be_linked(work_dir: &Path, volume: &Path) -> bool {
+    read(&record_path(work_dir, volume)).is_none_or(|record| record.is_linked)
+}
+
+/// Deletes the record of a volume.
+pub(super) fn forget(work_dir: &Path, volume: &Path) -> io::Result<()> {
+    match fs::remove_file(record_path(work_dir, volume)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+fn record_path(work_dir: &Path, volume: &Path) -> PathBuf {
+    let relative = volume.strip_prefix(work_dir);
+    let relative = relative.unwrap_or_else(|_| volume.strip_prefix("/").unwrap_or(volume));
+    work_dir.join("meta").join(relative)
+}
+
+fn read(path: &Path) -> Option<Record> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+/// Changes the owner of everything in a tree. It follows no link, whatever is renamed meanwhile.
+fn chown_tree(top: &Path, owner: impl Fn(u32, u32) -> (u32, u32)) -> io::Result<()> {
+    let visit = |parent: BorrowedFd<'_>, name: &CStr| -> io::Result<Option<(OwnedFd, Dir)>> {
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let file = openat(parent, name, flags, Mode::empty())?;
+        let found = fstat(&file)?;
+        let (uid, gid) = owner(found.st_uid, found.st_gid);
+        if (uid, gid) != (found.st_uid, found.st_gid) {
+            let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
+            fchownat(&file, "", Some(uid), Some(gid), AtFlags::AT_EMPTY_PATH)?;
+        }
+        if FileType::from_raw_mode(found.st_mode) != FileType::Directory {
+            return Ok(None);
+        }
+        let entries = openat(&file, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
+        Ok(Some((file, Dir::new(entries)?)))
+    };
+    let top = CString::new(top.as_os_str().as_encoded_bytes())?;
+    let mut open = Vec::from_iter(visit(CWD, &top)?);
+    while let Some((directory, entries)) = open.last_mut() {
+        let Some(entry) = entries.next().transpose()? else {
+            open.pop();
+            continue;
+        };
+        if ![c".", c".."].contains(&entry.file_name()) {
+            let below = visit(directory.as_fd(), entry.file_name())?;
+            open.extend(below);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn image(main: u32, host: u32, base: u32) -> Ids {
+        Ids {
+            host,
+            image: Some(Mapping { main, host, base }),
+        }
+    }
+
+    #[test]
+    fn files_keep_their_owner_as_the_container_sees_it() {
+        const A: u32 = 1 << 31;
+        const B: u32 = A + RANGE_LEN;
+        let unmapped = Ids {
+            host: 1000,
+            image: None,
+        };
+        for (what, last, next, changes) in [
+            (
+                "upgrade",
+                unmapped,
+                image(0, 1000, A),
+                [(0, 1000), (999, A + 999)],
+            ),
+            (
+                "host user",
+                image(0, 1000, A),
+                image(0, 2000, B),
+                [(1000, 2000), (A + 999, B + 999)],
+            ),
+            (
+                "main user",
+                image(0, 1000, A),
+                image(999, 1000, A),
+                [(A + 999, 1000), (A + 5, A + 5)],
+            ),
+            (
+                "root",
+                image(0, 1000, A),
+                image(0, 0, 0),
+                [(1000, 0), (A + 999, 999)],
+            ),
+            (
+                "no image",
+                unmapped,
+                Ids {
+                    host: 7,
+                    image: None,
+                },
+                [(1000, 7), (999, 999)],
+            ),
+        ] {
+            for (from, to) in changes {
+                assert_eq!(last.shift(next, from), to, "{what}");
+                assert_eq!(last.shift(next, to), to, "{what}, repeated");
+            }
+        }
+    }
+}
