@@ -231,6 +231,20 @@ fn another_boot_loses_what_ran_and_keeps_what_is_known_to_have_ended() {
 }
 
 #[test]
+fn a_task_that_the_shutdown_terminated_is_lost_and_has_not_failed() {
+    for (code, state) in [(143, TaskState::TaskLost), (3, TaskState::TaskFailed)] {
+        let mut a = Agent::registered();
+        let container = a.runs("t");
+        a.settings.boot_id = "another boot".to_owned();
+        a.dies_and_returns();
+        a.is_back();
+        a.exits(&container, code);
+        a.acknowledged_update("t", state);
+        a.nothing_else();
+    }
+}
+
+#[test]
 fn a_task_of_another_boot_is_not_begun_again() {
     let mut a = Agent::registered();
     a.launch(vec![task("t", "cpus:1")]);

@@ -332,7 +332,7 @@ impl Custom {
     /// What its end means for a task that it did not end itself; `gone` is the state that tells
     /// of loss. Mesos: TASK_FAILED, unless the machine or the agent took it.
     pub(super) fn verdict(&self, outcome: Outcome, gone: TaskState) -> Verdict {
-        let outcome = if self.of_earlier_boot && !matches!(outcome, Outcome::Exited { .. }) {
+        let outcome = if self.of_earlier_boot && outcome.may_be_shutdown() {
             Outcome::Restarted {
                 message: "The machine was started anew, and what ran on it is lost".to_owned(),
             }

@@ -228,6 +228,22 @@ pub enum Outcome {
     },
 }
 
+impl Outcome {
+    /// Whether a shutdown of the machine explains this end. It sends SIGTERM, SIGHUP and at last
+    /// SIGKILL to every process, and a shell reports those as 128 plus the signal.
+    pub(super) fn may_be_shutdown(&self) -> bool {
+        let Self::Exited {
+            exit, memory, disk, ..
+        } = self
+        else {
+            return true;
+        };
+        let signal = exit.signal.or_else(|| Some(exit.code? - 128));
+        let is_of_shutdown = matches!(signal, Some(libc::SIGTERM | libc::SIGHUP | libc::SIGKILL));
+        is_of_shutdown && memory.is_none() && disk.is_none()
+    }
+}
+
 /// What must be written down before anybody hears of a step.
 pub type Record = allot::checkpoint_record::Record;
 

@@ -500,7 +500,7 @@ impl Task {
             Phase::Running { .. } | Phase::Hosted | Phase::Ended => None,
         };
         self.recovering = false;
-        let outcome = if self.of_earlier_boot && !matches!(outcome, Outcome::Exited { .. }) {
+        let outcome = if self.of_earlier_boot && outcome.may_be_shutdown() {
             Outcome::Restarted {
                 message: "The machine was started anew, and what ran on it is lost".to_owned(),
             }
