@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_proto::mesos;
+use allotment_security::Credentials;
 use allotment_types::{FrameworkId, Role};
 
 use crate::wants::{Capability, Wants};
@@ -136,7 +137,8 @@ impl std::fmt::Debug for ConfigError {
 /// Brings `host:port` or `http://host:port` into the form `http://host:port`.
 ///
 /// # Errors
-/// [`ConfigError::Master`] when it is neither, or asks for TLS, which is not supported yet.
+/// [`ConfigError::Master`] when it is neither, or starts with `https://` and this process has no
+/// credentials. With credentials, every address is reached over TLS.
 pub fn master_url(given: &str) -> Result<String, ConfigError> {
     let refuse = |problem| {
         Err(ConfigError::Master {
@@ -144,10 +146,13 @@ pub fn master_url(given: &str) -> Result<String, ConfigError> {
             problem,
         })
     };
-    if given.starts_with("https://") {
-        return refuse("asks for TLS, which is not supported yet");
+    let secure = given.strip_prefix("https://");
+    if secure.is_some() && !Credentials::of_process().is_ok_and(Credentials::are_there) {
+        return refuse("asks for TLS, which needs a credentials file in ALLOT_CREDENTIALS");
     }
-    let rest = given.strip_prefix("http://").unwrap_or(given);
+    let rest = secure
+        .or_else(|| given.strip_prefix("http://"))
+        .unwrap_or(given);
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     if rest
         .chars()
