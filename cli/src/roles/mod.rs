@@ -82,6 +82,11 @@ impl Role {
             .map(|(isolator, reason)| format!("{isolator} ({reason})"))
             .collect();
         (!missing.is_empty()).then(|| {
+            if !nix::unistd::geteuid().is_root() {
+                return "tasks run without full isolation, because this agent is not root; `allot \
+                        doctor` lists what is missing"
+                    .to_owned();
+            }
             format!(
                 "tasks run without {}; run as root on a machine that has these isolators",
                 missing.join(" and ")
