@@ -38,7 +38,7 @@ fn hold_every_invariant(seeds: Range<u64>) {
     );
 }
 
-/// A thousand seeds, in parts that can run beside each other.
+/// Seeds in parts that can run beside each other. `allot sim run --seeds` runs more.
 macro_rules! hold_every_invariant {
     ($($name:ident: $seeds:expr;)*) => {
         $(#[test]
@@ -51,12 +51,6 @@ macro_rules! hold_every_invariant {
 hold_every_invariant! {
     seeds_0_to_124_hold_every_invariant: 0..125;
     seeds_125_to_249_hold_every_invariant: 125..250;
-    seeds_250_to_374_hold_every_invariant: 250..375;
-    seeds_375_to_499_hold_every_invariant: 375..500;
-    seeds_500_to_624_hold_every_invariant: 500..625;
-    seeds_625_to_749_hold_every_invariant: 625..750;
-    seeds_750_to_874_hold_every_invariant: 750..875;
-    seeds_875_to_999_hold_every_invariant: 875..1000;
     seeds_with_spark_hold_every_invariant: SPARK_SEEDS..SPARK_SEEDS + 25;
 }
 
