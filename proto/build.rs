@@ -24,6 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "allot/v1/operator.proto",
         "allot/v1/masters.proto",
         "allot/v1/access.proto",
+        "allot/v1/secrets.proto",
     ];
     for file in files {
         println!("cargo::rerun-if-changed=proto/{file}");
@@ -34,6 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "AccountView",
         "AccessView",
         "AgentView",
+        "AuditRecord",
         "AuthorityView",
         "CallerView",
         "ClearView",
@@ -46,6 +48,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "HolderView",
         "HostReport",
         "ImageView",
+        "IssuerView",
         "InverseAnswer",
         "JobClusterView",
         "JobVariable",
@@ -62,6 +65,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "TokenView",
         "UsageRow",
         "UsageView",
+        "SecretView",
         "WaitingView",
         "WhyJobResponse",
         "WhyResponse",

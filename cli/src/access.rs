@@ -1,10 +1,14 @@
 //! Who belongs to a secured cluster and what he may do: `allot login`, `whoami`, `user`, `token`, `ca`
-//! and `secure`.
+//! `secure`, `team`, `secret` and `audit`.
 //!
 //! What is made goes to stdout alone, so that scripts can use it; what to do with it stands on stderr.
 
+pub(crate) mod audit;
 pub(crate) mod authority;
+mod oidc;
+pub(crate) mod secret;
 pub(crate) mod secure;
+pub(crate) mod team;
 pub(crate) mod token;
 pub(crate) mod user;
 
@@ -30,16 +34,27 @@ pub(crate) use user::Args as User;
 
 /// Arguments of `allot login`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  allot login token.txt")]
 pub(crate) struct Login {
-    /// What `allot user add` or `allot token add` printed, ALLOT-1-...@HOST:PORT, or a file that holds it
-    #[arg(value_name = "TOKEN|FILE", value_parser = credentials::token)]
-    token: Invitation,
+    /// The token that `allot user add` or `allot token add` printed, or a file that holds it
+    #[arg(value_name = "TOKEN|FILE", value_parser = credentials::token, required_unless_present = "oidc")]
+    token: Option<Invitation>,
+    /// Log in through the cluster's OpenID provider. `allot user providers` shows CLUSTER, which has
+    /// the form FINGERPRINT@HOST:PORT [default: the cluster of your last login]
+    #[arg(long, value_name = "CLUSTER", num_args = 0..=1, default_missing_value = "", conflicts_with = "token")]
+    oidc: Option<String>,
+    /// Select a provider, if the cluster has several
+    #[arg(long, value_name = "URL", requires = "oidc")]
+    issuer: Option<String>,
 }
 
 /// Runs `allot login`.
 pub(crate) async fn login(ctx: &Context, args: Login) -> anyhow::Result<ExitCode> {
     let file = credentials::file_of_person(ctx.credentials.as_deref())?;
-    let enrolled = enroll(&args.token, Newcomer::default()).await;
+    let Some(token) = &args.token else {
+        return oidc::login(&file, &args.oidc.unwrap_or_default(), args.issuer).await;
+    };
+    let enrolled = enroll(token, Newcomer::default()).await;
     let material = enrolled.map_err(Failure::Usage)?.material;
     credentials::set_aside(&file)?;
     material.write(&file)?;
@@ -103,6 +118,7 @@ async fn change_and_tell(ctx: &Context, asked: Change) -> anyhow::Result<ExitCod
 
 /// Prints a secret that was made, and on stderr what to do with it.
 fn hand_over(done: &ChangeAccessResponse, advice: &str) -> anyhow::Result<ExitCode> {
+    allotment_security::private::restrict_stdout();
     output::line(done.token().trim_end())?;
     output::note(&format!("{}; {advice}", done.message));
     Ok(ExitCode::SUCCESS)

@@ -84,6 +84,12 @@ enum Command {
     Whoami,
     /// Who may do what in a secured cluster
     User(access::User),
+    /// Create teams and manage their members
+    Team(access::team::Args),
+    /// Store passwords and keys for apps
+    Secret(access::secret::Args),
+    /// Show who changed what, and which requests were denied
+    Audit(access::audit::Args),
     /// Tokens with which machines, programs and people join
     Token(access::Token),
     /// The authority that signs the cluster's certificates
@@ -223,6 +229,9 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Login(args) => access::login(&ctx, args).boxed_local(),
         Command::Whoami => access::whoami(&ctx).boxed_local(),
         Command::User(args) => access::user::run(&ctx, args).boxed_local(),
+        Command::Team(args) => access::team::run(&ctx, args).boxed_local(),
+        Command::Secret(args) => access::secret::run(&ctx, args).boxed_local(),
+        Command::Audit(args) => access::audit::run(&ctx, args).boxed_local(),
         Command::Token(args) => access::token::run(&ctx, args).boxed_local(),
         Command::Ca(args) => access::authority::run(&ctx, args).boxed_local(),
         Command::Secure(args) => access::secure::run(&ctx, args).boxed_local(),

@@ -156,7 +156,7 @@ fn is_repeatable(path: &str) -> bool {
     ];
     method.starts_with("Get")
         || method.starts_with("List")
-        || ["Why", "WhoAmI", "Events", "Backup"].contains(&method)
+        || ["Why", "WhoAmI", "Events", "Backup", "Put"].contains(&method)
         || sets.contains(&method)
 }
 

@@ -15,6 +15,7 @@ use allotment_proto::allot::{
     AddMaster, BackupRequest, ChangeMastersRequest, GetMasterStatusRequest, MasterStatus,
     MasterView,
 };
+use allotment_security::private;
 use anyhow::Context as _;
 
 pub(crate) use agree::agree;
@@ -101,7 +102,7 @@ fn bare(master: &str) -> String {
     master.strip_prefix("http://").unwrap_or(master).to_owned()
 }
 
-async fn masters(ctx: &Context) -> anyhow::Result<Vec<MasterView>> {
+pub(crate) async fn masters(ctx: &Context) -> anyhow::Result<Vec<MasterView>> {
     let mut client = ctx.leading_master().await?;
     let answer = client.get_status(GetMasterStatusRequest {}).await;
     let status = answer.map_err(|status| ctx.refused(&status))?;
@@ -205,6 +206,7 @@ async fn backup(ctx: &Context, file: PathBuf) -> anyhow::Result<()> {
         bytes.extend_from_slice(&chunk.data);
     }
     if file.as_os_str() == "-" {
+        private::restrict_stdout();
         return output::bytes(&bytes);
     }
     // Whole or not at all, so that a backup is never a part of one.
@@ -212,6 +214,7 @@ async fn backup(ctx: &Context, file: PathBuf) -> anyhow::Result<()> {
     unfinished.push(".new");
     let written = std::fs::File::create(&unfinished)
         .and_then(|mut out| {
+            private::restrict(unfinished.as_ref())?;
             out.write_all(&bytes)?;
             out.sync_all()
         })

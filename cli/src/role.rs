@@ -104,9 +104,9 @@ enum Quota {
 
 /// `cpus=8,mem=16384`.
 #[derive(Debug, Clone, PartialEq)]
-struct Amounts(Vec<ScalarView>);
+pub(crate) struct Amounts(pub(crate) Vec<ScalarView>);
 
-fn amounts(text: &str) -> Result<Amounts, String> {
+pub(crate) fn amounts(text: &str) -> Result<Amounts, String> {
     let wrong =
         || "write name=amount, separated by commas, such as cpus=8,mem=16g (MiB without a unit)";
     let one = |part: &str| {
@@ -197,7 +197,7 @@ async fn quota(ctx: &Context, command: Quota) -> anyhow::Result<()> {
     show(ctx, &set.role)
 }
 
-async fn roles(ctx: &Context) -> anyhow::Result<Vec<RoleView>> {
+pub(crate) async fn roles(ctx: &Context) -> anyhow::Result<Vec<RoleView>> {
     let answer = ctx.operator().await?.list_roles(ListRolesRequest {}).await;
     let answer = answer.map_err(|status| ctx.refused(&status))?;
     Ok(answer.into_inner().roles)

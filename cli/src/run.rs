@@ -7,6 +7,7 @@
 //! - [`waiting`]: why it does not run yet; `progress`: how far its agent is with it.
 
 mod container;
+mod defaults;
 mod once;
 mod ports;
 mod progress;
@@ -81,9 +82,9 @@ pub(crate) struct Args {
     #[arg(long, default_value = "128", value_name = "SIZE", value_parser = amount::mib, allow_negative_numbers = true)]
     mem: Fixed,
 
-    /// The role to take offers in
-    #[arg(long, default_value = "*")]
-    role: Role,
+    /// Run in this role [default: `*`, or your first role if you may not use `*`]
+    #[arg(long)]
+    role: Option<Role>,
 
     /// An environment variable; K alone takes its value from here (repeatable)
     #[arg(long, short, value_name = "K=V")]
@@ -134,10 +135,12 @@ async fn try_run(ctx: &Context, args: Args) -> anyhow::Result<u8> {
     let (role, interactive) = (args.role.clone(), args.interactive);
     let (host_user, has_image) = (args.host_user.clone(), args.container.image.is_some());
     let (task, ports) = task::read(args)?;
+    let (own_role, account) = defaults::role_and_account(ctx).await;
+    let role = role.unwrap_or(own_role);
     // With an image, `--user` names a user of the image, which the host need not have.
-    let host_user = host_user.or_else(|| has_image.then(crate::roles::user));
+    let host_user = host_user.or_else(|| has_image.then(|| account.clone()));
     let config = Config {
-        user: crate::roles::user(),
+        user: account,
         roles: vec![role.clone()],
         failover_timeout: FAILOVER_TIMEOUT,
         masters: ctx.masters.clone(),
@@ -297,6 +300,10 @@ impl Job<'_> {
                 return Err(Failure::Unreachable(format!("{reason}, {advice}")).into());
             }
             Event::Disconnected { reason } => {
+                // A framework waits for new credentials, but a command gets none.
+                if reason.contains("refused the stream") {
+                    defaults::check_admitted(self.ctx).await?;
+                }
                 note(&format!("{reason}; trying again"));
             }
             Event::Error(message) => anyhow::bail!("the master ended this run: {message}"),

@@ -124,7 +124,7 @@ fn cells(row: &UsageRow) -> Vec<Cell> {
 }
 
 /// Parses a date, a time or an age into seconds since the Unix epoch.
-fn time(text: &str, now: Timestamp) -> Result<u64, &'static str> {
+pub(crate) fn time(text: &str, now: Timestamp) -> Result<u64, &'static str> {
     let in_utc = || {
         TimeZone::UTC
             .to_timestamp(text.parse::<civil::DateTime>().ok()?)

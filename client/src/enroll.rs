@@ -213,6 +213,41 @@ pub async fn leader_known_to(credentials: &Credentials) -> Result<Channel, Strin
     Ok(found.channel)
 }
 
+/// Logs a user in through the cluster's OpenID provider. `prompt` gets the URL to open and the code
+/// to enter there. Returns the credentials, the user's name and the end of the session.
+///
+/// # Errors
+/// The cluster or the provider rejected the login.
+pub async fn login(
+    fingerprint: &str,
+    masters: &[String],
+    issuer: Option<String>,
+    prompt: impl Fn(&str, &str),
+) -> Result<(Material, String, Timestamp), String> {
+    let dial = Dial::newcomer(fingerprint).map_err(|error| error.to_string())?;
+    let mut client = AccessClient::new(
+        leader(&mut Applicant::Newcomer(dial), masters)
+            .await?
+            .channel,
+    );
+    let key = Key::make().map_err(|error| error.to_string())?;
+    let request = allot::LoginRequest {
+        public_key: key.public().to_vec().into(),
+        issuer,
+    };
+    let mut steps = answered(client.login(request)).await?;
+    loop {
+        let step = steps.message().await;
+        let step = step.map_err(|status| status.message().to_owned())?;
+        let mut step = step.ok_or("the master ended the login; try again")?;
+        if let Some(enrolled) = step.enrolled.take() {
+            let (name, ends_at) = (step.name().to_owned(), step.ends_at());
+            return Ok((material(key, enrolled), name, Timestamp::from_secs(ends_at)));
+        }
+        prompt(step.url(), step.code());
+    }
+}
+
 pub(crate) async fn leader_among(
     credentials: &Credentials,
     masters: &[String],

@@ -6,18 +6,22 @@
 //! ends what goes on by it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use allotment_proto::allot;
 use allotment_proto::allot::access_client::AccessClient;
+use allotment_security::teams::TaskScope;
 use allotment_security::{
-    Caller, Certified, Credentials, Denied, Grant, Identity, Kind, Object, Peer, Right, sealed,
+    Caller, Certified, Credentials, Denied, Grant, Identity, Kind, Object, Peer, Right, cutoff,
+    sealed,
 };
+use axum::response::Response;
 use http::{HeaderMap, HeaderValue};
 use tokio::sync::watch;
 use tonic::{Code, Status};
 
+use crate::audit::{self, Reporter};
 use crate::enroll::leader_known_to;
 
 /// How long an answer is kept that nobody needs.
@@ -37,6 +41,8 @@ struct Said {
     caller: Caller,
     /// Of the task that he wants something of.
     role: Option<String>,
+    app: Option<String>,
+    owner: Option<String>,
     /// It is of his own framework.
     own: bool,
 }
@@ -49,6 +55,7 @@ type News = Option<Result<Said, String>>;
 pub struct Guard {
     credentials: Credentials,
     known: Arc<Mutex<BTreeMap<Vec<u8>, watch::Receiver<News>>>>,
+    audit: Reporter,
 }
 
 /// Where a standby names whoever asked it, `user/alice`: it cannot show his certificate.
@@ -63,6 +70,15 @@ pub struct Door {
     guard: Guard,
     peer: Option<Peer>,
     authorization: Option<String>,
+    noted: Arc<Noted>,
+}
+
+/// What handling a request revealed, for [`Door::finish`].
+#[derive(Debug, Default)]
+struct Noted {
+    /// The caller at the first check, and later news about them.
+    caller: OnceLock<(Caller, watch::Receiver<News>)>,
+    object: OnceLock<String>,
 }
 
 /// Somebody who was let in, for as long as he may.
@@ -70,13 +86,13 @@ pub struct Door {
 pub struct Pass {
     said: Option<watch::Receiver<News>>,
     right: Right,
-    object: Option<String>,
 }
 
 impl Guard {
     /// For a process with these credentials; without any, everybody may do everything.
     pub fn new(credentials: Credentials) -> Self {
         Self {
+            audit: Reporter::new(credentials.clone()),
             credentials,
             known: Arc::default(),
         }
@@ -88,6 +104,7 @@ impl Guard {
             guard: self.clone(),
             peer: peer.cloned(),
             authorization: authorization.map(ToOwned::to_owned),
+            noted: Arc::default(),
         }
     }
 
@@ -247,6 +264,8 @@ fn said(view: allot::CallerView) -> Said {
     Said {
         caller,
         role: view.role,
+        app: view.app,
+        owner: view.owner,
         own: view.own == Some(true),
     }
 }
@@ -284,6 +303,9 @@ impl Door {
         let answered = tokio::time::timeout(ANSWER_TIMEOUT, said.wait_for(Option::is_some)).await;
         if matches!(answered, Ok(Ok(_))) {
             drop(answered);
+            if let Some(Ok(first)) = &*said.borrow() {
+                let _ = self.noted.caller.set((first.caller.clone(), said.clone()));
+            }
             return Ok(Some(said));
         }
         Err(Status::unavailable("no master says who asks; try again"))
@@ -293,6 +315,49 @@ impl Door {
     pub fn is_certified(&self) -> bool {
         let shown = self.peer.as_ref().map(|peer| &peer.certified);
         matches!(shown, Some(Certified::Somebody(_)))
+    }
+
+    /// The identity in that certificate.
+    pub fn identity(&self) -> Option<&Identity> {
+        match &self.peer.as_ref()?.certified {
+            Certified::Somebody(identity) => Some(identity),
+            Certified::Nobody | Certified::Worthless(_) => None,
+        }
+    }
+
+    /// Names the object of the request for the audit log. The first call counts.
+    pub fn about(&self, object: impl Into<String>) {
+        let _ = self.noted.object.set(object.into());
+    }
+
+    /// Completes a request that this process handled itself.
+    ///
+    /// Writes an audit record if the request was a change or was denied. If the response is a
+    /// stream, it ends when the caller is removed or loses a permission.
+    pub async fn finish(&self, call: &str, is_change: bool, response: Response) -> Response {
+        if !self.guard.credentials.are_there() {
+            return response;
+        }
+        let (outcome, response) = audit::outcome(response).await;
+        let checked = self.noted.caller.get();
+        if is_change || outcome.starts_with("denied") {
+            let who = checked.map(|(caller, _)| caller.to_string());
+            let who = who.or_else(|| Some(self.identity()?.to_string()));
+            let from = self.peer.as_ref().map(|peer| peer.address.to_string());
+            let record = allot::AuditRecord {
+                who: who.unwrap_or_else(|| "anonymous".to_owned()),
+                from: from.unwrap_or_default(),
+                call: call.to_owned(),
+                object: self.noted.object.get().cloned().unwrap_or_default(),
+                outcome,
+                ..allot::AuditRecord::default()
+            };
+            self.guard.audit.report(record).await;
+        }
+        match checked.cloned() {
+            Some((first, news)) => cutoff::until(response, Box::pin(revoked(first, news))),
+            None => response,
+        }
     }
 
     /// For [`ASKED_BY`], when this request goes on to another process of this program.
@@ -328,12 +393,9 @@ impl Door {
     /// # Errors
     /// Which right is missing, or no master answers.
     pub async fn may(&self, right: Right, framework: &str, task: &str) -> Result<Pass, Status> {
+        self.about(format!("task {task}"));
         let said = self.said(Some((framework, task))).await?;
-        let pass = Pass {
-            said,
-            right,
-            object: None,
-        };
+        let pass = Pass { said, right };
         pass.check()?;
         Ok(pass)
     }
@@ -348,6 +410,27 @@ impl Door {
             .may(right, object)
             .map_err(|why| refused(&caller, &why))
     }
+}
+
+/// Returns when the caller is no longer authenticated, or has less than at `first`.
+async fn revoked(first: Caller, mut news: watch::Receiver<News>) -> Status {
+    loop {
+        match &*news.borrow_and_update() {
+            Some(Err(why)) => return unknown(why.clone()),
+            Some(Ok(said)) if said.caller.has_less_than(&first) => return lost_permission(&first),
+            Some(Ok(_)) | None => {}
+        }
+        if news.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+/// Why a stream ends when its caller loses a permission.
+pub fn lost_permission(caller: &Caller) -> Status {
+    Status::permission_denied(format!(
+        "a permission of {caller} was revoked; run the command again, or see `allot whoami`"
+    ))
 }
 
 fn refused(caller: &Caller, why: &Denied) -> Status {
@@ -371,10 +454,12 @@ impl Pass {
         if said.own {
             return Ok(());
         }
-        let role = self.object.as_deref().or(said.role.as_deref());
-        // Of what nobody remembers, whoever may everywhere may here.
-        let object = role.map_or(Object::Cluster, Object::Role);
-        let checked = said.caller.may(self.right, object);
+        let task = TaskScope {
+            role: said.role.as_deref(),
+            app: said.app.as_deref(),
+            owner: said.owner.as_deref(),
+        };
+        let checked = said.caller.may_access(self.right, task);
         checked.map_err(|why| refused(&said.caller, &why))
     }
 

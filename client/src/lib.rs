@@ -10,12 +10,14 @@
 //! Frameworks, agents and the command line look for the leader in the same way. Whom they trust,
 //! how long they wait and what they say when nobody is found is theirs: they implement [`Seeker`].
 
+pub mod audit;
 pub mod channel;
 pub mod enroll;
 pub mod guard;
 pub mod host;
 pub mod leader;
 pub mod members;
+pub mod secrets;
 pub mod updates;
 
 pub use leader::{Found, NoAnswer, Seeker};

@@ -22,10 +22,12 @@
 
 pub use allotment_client::enroll::{Enrolled, Newcomer, enroll, keep};
 pub use allotment_client::guard::{ASKED_BY, Door, Guard, Pass};
+pub use allotment_client::secrets::SecretReader;
 pub use allotment_security::credentials::Material;
 pub use allotment_security::dial::Dial;
 pub use allotment_security::http::Pool;
 pub use allotment_security::origin::refuse_foreign_pages;
+pub use allotment_security::teams;
 pub use allotment_security::{
     Caller, Certified, Credentials, Denied, Grant, Identity, Incoming, Invitation, Kind, Object,
     Peer, Right,

@@ -12,7 +12,7 @@ mod write;
 use std::sync::LazyLock;
 
 use prost::{Message, Name};
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor};
 
 static POOL: LazyLock<Option<DescriptorPool>> = LazyLock::new(|| {
     let bytes: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
@@ -80,6 +80,31 @@ pub fn decode_protobuf<M: Message + Name + Default>(body: &[u8]) -> Result<M, Bo
         DynamicMessage::decode(known::<M>()?, body).map_err(|error| no_such::<M>(&error))?;
     read::check_required(&dynamic, "")?;
     M::decode(body).map_err(|error| no_such::<M>(&error))
+}
+
+/// The RPCs of all services, as `Service/Method`.
+pub fn methods() -> Vec<String> {
+    let services = POOL.iter().flat_map(DescriptorPool::services);
+    let of = |service: prost_reflect::ServiceDescriptor| {
+        let name = |method: MethodDescriptor| format!("{}/{}", service.name(), method.name());
+        service.methods().map(name).collect::<Vec<_>>()
+    };
+    services.flat_map(of).collect()
+}
+
+/// Encodes the request of an RPC from JSON, without checking required fields. `None` if there is no
+/// such RPC, or the JSON does not fit.
+pub fn request_of(method: &str, json: &serde_json::Value) -> Option<Vec<u8>> {
+    let (service, method) = method.split_once('/')?;
+    let service = POOL
+        .as_ref()?
+        .get_service_by_name(&format!("allot.v1.{service}"))?;
+    let method = service.methods().find(|known| known.name() == method)?;
+    Some(
+        read::message(method.input(), json, "")
+            .ok()?
+            .encode_to_vec(),
+    )
 }
 
 fn descriptor<M: Name>() -> Option<MessageDescriptor> {

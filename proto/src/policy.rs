@@ -137,8 +137,16 @@ fn invalid(key: &str, value: &str, expected: &str) -> String {
 
 /// Whether an agent reports this label when it registers.
 pub fn is_policy_label(label: &mesos::Label) -> bool {
-    [PRIORITY, RUN_TIME, DEMAND, BUDGET, LAUNCHED].contains(&label.key.as_str())
+    let owner = crate::usage::OWNER_LABEL;
+    [PRIORITY, RUN_TIME, DEMAND, BUDGET, LAUNCHED, owner].contains(&label.key.as_str())
         && label.value().len() <= KEY_LEN_MAX
+}
+
+/// The user who submitted a task, according to its framework.
+pub fn owner(task: &mesos::TaskInfo) -> Option<&str> {
+    let mut labels = task.labels.as_ref()?.labels.iter();
+    let label = labels.find(|label| label.key == crate::usage::OWNER_LABEL)?;
+    is_policy_label(label).then(|| label.value())
 }
 
 /// The value of [`LAUNCHED`]. The master appends it, so the last one counts.

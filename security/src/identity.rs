@@ -56,13 +56,37 @@ pub struct Identity {
     pub cluster: String,
     /// What he is.
     pub kind: Kind,
-    /// What he is called.
+    /// The name in the certificate. [`Self::principal`] is the name without its generation.
     pub name: String,
 }
 
 const SCHEME: &str = "allot://";
 
+/// Separates a name from its generation. Older versions accept it as part of a name, and so pass
+/// the generation on to the masters.
+const GENERATION: &str = "+gen";
+
+/// The name in certificates of a principal that was removed `generation` times.
+pub fn certificate_name(principal: &str, generation: u32) -> String {
+    match generation {
+        0 => principal.to_owned(),
+        _ => format!("{principal}{GENERATION}{generation}"),
+    }
+}
+
+/// The inverse of [`certificate_name`].
+pub fn split_generation(name: &str) -> (&str, u32) {
+    let parts = name.rsplit_once(GENERATION);
+    let parsed = parts.and_then(|(principal, digits)| Some((principal, digits.parse().ok()?)));
+    parsed.filter(|parsed| parsed.1 > 0).unwrap_or((name, 0))
+}
+
 impl Identity {
+    /// The name that permissions are granted to.
+    pub fn principal(&self) -> &str {
+        split_generation(&self.name).0
+    }
+
     /// As it stands in a certificate: `allot://CLUSTER/user/alice`.
     pub fn to_uri(&self) -> String {
         format!("{SCHEME}{}/{}/{}", self.cluster, self.kind, self.name)
@@ -84,7 +108,7 @@ impl Identity {
 
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind, self.name)
+        write!(f, "{} {}", self.kind, self.principal())
     }
 }
 

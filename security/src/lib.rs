@@ -4,6 +4,8 @@
 //! - [`credentials`]: what a process has to show, in one file, exchanged while it runs.
 //! - [`invitation`]: the word with which a machine or a person joins.
 //! - [`rights`]: what somebody may do, and the sentence when he may not.
+//! - [`teams`]: team accounts, and access to tasks. [`cutoff`]: streams that end on revocation.
+//! - [`private`]: files that only their owner may read.
 //! - [`origin`]: requests that a browser sends for a foreign page.
 //! - [`verify`]: whether a certificate is worth anything now.
 //! - [`incoming`]: connections on a port that takes TLS and clear text; [`dial`]: the other side.
@@ -19,15 +21,18 @@ pub mod authority;
 mod clock;
 pub mod credentials;
 mod crowd;
+pub mod cutoff;
 pub mod dial;
 pub mod http;
 pub mod identity;
 pub mod incoming;
 pub mod invitation;
 pub mod origin;
+pub mod private;
 pub mod rights;
 pub mod sealed;
 pub mod site;
+pub mod teams;
 mod tickets;
 pub mod verify;
 

@@ -192,7 +192,7 @@ impl Caller {
 
     /// The same by his certificate.
     pub fn of(identity: &Identity, grants: Vec<Grant>) -> Self {
-        Self::new(identity.kind, identity.name.clone(), grants)
+        Self::new(identity.kind, identity.principal(), grants)
     }
 
     /// Whether rights are looked at.
@@ -232,27 +232,73 @@ impl Caller {
             return Ok(());
         }
         let missing = match object {
+            // A grant for `*` would be one for the whole cluster.
+            Object::Role("*") => return Err(self.lacks_default_role(right)),
             Object::Cluster | Object::Something => right.as_str().to_owned(),
             Object::Role(at) | Object::App(at) => format!("{}:{at}", right.as_str()),
         };
         Err(self.lacks(&missing))
     }
 
-    /// Whether he may run tasks as this Unix user. His own name needs no grant, and whoever
-    /// administers the cluster may be anybody.
+    /// Whether the caller may run tasks as this Unix user. Their own name and their team's account
+    /// need no grant, and an administrator may be anybody.
     ///
     /// # Errors
     /// Which right is missing and who can grant it.
     pub fn may_run_as(&self, user: &str) -> Result<(), Denied> {
         let granted =
             |grant: &Grant| matches!(grant, Grant::RunAs(as_) if as_ == user || as_ == "*");
+        // Agents read `1000` and `root:x` as other users than one of that name.
+        let is_reserved = ["root", "allot"].contains(&user)
+            || user.starts_with("allot-")
+            || user.contains(':')
+            || user.parse::<u32>().is_ok();
         if self.can(Right::Administer, Object::Cluster)
-            || (user != "root" && self.name() == Some(user))
+            || (!is_reserved && self.name() == Some(user))
+            || self.may_use_team_account(user)
             || self.grants().iter().any(granted)
         {
             return Ok(());
         }
+        if ["root", "allot", "allot-task", "*"].contains(&user) {
+            return Err(Denied(format!(
+                "{self} lacks the right as:{user}, which is meant for administrators; use your own \
+                 Unix user instead"
+            )));
+        }
         Err(self.lacks(&format!("as:{user}")))
+    }
+
+    /// Whether the caller has lost a permission that `earlier` had.
+    pub fn has_less_than(&self, earlier: &Self) -> bool {
+        let is_kept = |grant: &Grant| self.grants().contains(grant);
+        self.is_limited() && !earlier.grants().iter().all(is_kept)
+    }
+
+    /// The roles in which the caller was granted `run` or more by name.
+    pub fn roles(&self) -> impl Iterator<Item = &str> {
+        self.grants().iter().filter_map(|grant| match grant {
+            Grant::Do(right, Scope::Role(role)) if *right >= Right::Run => Some(role.as_str()),
+            _ => None,
+        })
+    }
+
+    fn lacks_default_role(&self, right: Right) -> Denied {
+        if self.identity.is_none() {
+            return self.lacks(right.as_str());
+        }
+        let roles: Vec<&str> = self.roles().collect();
+        let fix = match roles.as_slice() {
+            [] => "ask an administrator to add you to a team with `allot team add`".to_owned(),
+            roles => format!(
+                "select one of your roles ({}) with --role",
+                roles.join(", ")
+            ),
+        };
+        let right = right.as_str();
+        Denied(format!(
+            "{self} lacks the right {right} in the default role `*`; {fix}"
+        ))
     }
 
     fn lacks(&self, missing: &str) -> Denied {

@@ -5,21 +5,21 @@
 
 use std::time::Duration;
 
-use allotment_client::guard::Pass;
+use allotment_client::guard::{Door, Pass};
 use allotment_proto::allot::containers_server::Containers;
 use allotment_proto::allot::exec_input::Input;
 use allotment_proto::allot::exec_output::Output;
 use allotment_proto::allot::{
     ExecExited, ExecInput, ExecOutput, ExecStart, ExecStarted, SandboxChunk, WindowSize as WireSize,
 };
-use allotment_security::Right;
+use allotment_security::{Right, accounts};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::attach::{Attached, Since};
 use super::files::{Files, ids};
-use super::guard::door;
+use super::guard::{door, may_run_as};
 use super::nested::NestedService;
 use super::query::{Beside, Query};
 use crate::containerizer::supervisor::exec::{
@@ -117,15 +117,11 @@ impl Containers for ExecService {
         let pass = door
             .may(Right::Run, framework.as_str(), task.as_str())
             .await?;
-        if let Some(user) = &start.user {
-            let caller = door.caller().await?;
-            let may = caller.may_run_as(user);
-            may.map_err(|why| Status::permission_denied(why.to_string()))?;
-        }
         let stdio = stdio(&start)?;
         let patience = patience(start.heartbeat_seconds)?;
         let beside = Beside::Task(framework, task);
         let launch = self.entrance(beside, command(start)?).await?;
+        may_enter(&door, &launch).await?;
         let session = self.start(launch, stdio).await?;
         let (chunks, stream) = mpsc::channel(CHUNKS_WAITING);
         let served = serve(session, inputs, patience, chunks.clone());
@@ -158,6 +154,13 @@ impl Containers for ExecService {
         } else {
             Since::Now
         };
+        // Typing at a task's terminal is as good as running a command in it.
+        let shell = ExecStart {
+            argv: vec!["sh".to_owned()],
+            ..ExecStart::default()
+        };
+        let beside = Beside::Task(framework.clone(), task.clone());
+        may_enter(&door, &self.entrance(beside, command(shell)?).await?).await?;
         let beside = Beside::Task(framework, task);
         let attached = self.attach_to(beside, since).await?;
         if let Some(size) = size {
@@ -168,6 +171,12 @@ impl Containers for ExecService {
         tokio::spawn(until(pass, chunks, served));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
+}
+
+/// A command in a task has the task's access to the host, so the caller must be allowed its user.
+async fn may_enter(door: &Door, launch: &Launch) -> Result<(), Status> {
+    let user = launch.user.clone().unwrap_or_else(accounts::current_user);
+    may_run_as(door, &user).await
 }
 
 /// Serves somebody as long as he may.

@@ -5,7 +5,7 @@
 //! are with the token in their environment, as ever, and come in the clear over loopback.
 
 use allotment_client::guard::{Door, Guard};
-use allotment_security::{Object, Peer, Right, origin};
+use allotment_security::{Object, Peer, Right, accounts, origin};
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;
@@ -21,6 +21,8 @@ enum Needs {
     Somewhere(Right),
     /// This right, everywhere.
     Everywhere(Right),
+    /// To run commands in any task, as any user.
+    AnyUser,
     /// To run things in the role of this task, by its framework and its executor.
     Task(String, String),
 }
@@ -38,7 +40,7 @@ fn needs(path: &str, query: &str) -> Needs {
         _ if bare.starts_with("/files/") && !bare.starts_with("/files/debug") => {
             of_sandbox(query).unwrap_or(Needs::Everywhere(Right::Run))
         }
-        _ if bare.starts_with("/api/v1") => Needs::Everywhere(Right::Run),
+        _ if bare.starts_with("/api/v1") => Needs::AnyUser,
         _ => Needs::Everywhere(Right::Operate),
     }
 }
@@ -87,22 +89,54 @@ pub(super) async fn gate(
         Needs::Nothing => Ok(()),
         Needs::Somewhere(right) => door.may_in(right, Object::Something).await,
         Needs::Everywhere(right) => door.may_in(right, Object::Cluster).await,
+        Needs::AnyUser => match door.may_in(Right::Run, Object::Cluster).await {
+            Ok(()) => may_run_as(&door, "*").await,
+            denied => denied,
+        },
         Needs::Task(framework, task) => {
             let pass = door.may(Right::Run, &framework, &task).await;
             pass.map(|_| ())
         }
     };
-    if let Err(status) = checked {
-        tracing::warn!(
-            from = %peer.address,
-            call = request.uri().path(),
-            reason = status.message(),
-            "somebody was refused"
-        );
-        return refuse(status, &request);
+    let path = request.uri().path();
+    let call = path.strip_prefix("/allot.v1.").unwrap_or(path).to_owned();
+    let response = match checked {
+        Ok(()) => {
+            request.extensions_mut().insert(door.clone());
+            next.run(request).await
+        }
+        Err(status) => refuse(status, &request),
+    };
+    door.finish(&call, is_change(&call), response).await
+}
+
+/// Whether a call goes to the audit log even if it is allowed.
+fn is_change(call: &str) -> bool {
+    call.starts_with("Containers/")
+        || ["Images/Pull", "Images/Remove"].contains(&call)
+        || call.ends_with("/api/v1")
+}
+
+/// Checks that the caller may act as a Unix user of this host, who may be given by number.
+pub(super) async fn may_run_as(door: &Door, user: &str) -> Result<(), Status> {
+    let caller = door.caller().await?;
+    if caller.may_run_as("*").is_ok() {
+        return Ok(());
     }
-    request.extensions_mut().insert(door);
-    next.run(request).await
+    let user = user
+        .split_once(':')
+        .map_or(user, |(user, _group)| user)
+        .to_owned();
+    let named = move || {
+        user.parse()
+            .ok()
+            .and_then(accounts::user_name)
+            .unwrap_or(user)
+    };
+    let name = tokio::task::spawn_blocking(named).await;
+    let name = name.map_err(|died| Status::internal(died.to_string()))?;
+    let may = caller.may_run_as(&name);
+    may.map_err(|why| Status::permission_denied(why.to_string()))
 }
 
 fn refuse(status: Status, request: &Request) -> Response {
@@ -151,6 +185,6 @@ mod tests {
             assert_eq!(of(path), all, "{path}");
         }
         assert_eq!(needs("/files/debug", ""), Needs::Everywhere(Right::Operate));
-        assert_eq!(needs("/slave(1)/api/v1", ""), all);
+        assert_eq!(needs("/slave(1)/api/v1", ""), Needs::AnyUser);
     }
 }

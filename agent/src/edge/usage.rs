@@ -76,6 +76,9 @@ async fn authorize(
     let as_http = |code| move |status: tonic::Status| (code, status.message().to_owned());
     let (framework, task) = ids(framework, task).map_err(as_http(StatusCode::BAD_REQUEST))?;
     let may = door.may(Right::View, framework.as_str(), task.as_str());
-    may.await.map_err(as_http(StatusCode::FORBIDDEN))?;
+    may.await.map_err(|status| match status.code() {
+        tonic::Code::Unauthenticated => as_http(StatusCode::UNAUTHORIZED)(status),
+        _ => as_http(StatusCode::FORBIDDEN)(status),
+    })?;
     Ok((framework, task))
 }

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use allotment_proto::allot::change_access_request::Change;
-use allotment_proto::allot::{ChangeRights, MakeToken, PrincipalView, SetPassword, TrustIssuer};
+use allotment_proto::allot::{ChangeRights, MakeToken, PrincipalView, SetPassword};
 use allotment_security::Grant;
 
-use super::{change, change_and_tell, hand_over, list};
+use super::{change, change_and_tell, hand_over, list, oidc};
 use crate::context::Context;
 use crate::files;
 use crate::output::{self, Cell, Row, Watch};
@@ -21,64 +21,69 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Add a person and print the token to log in with
+    /// Add a user and print their login token
+    ///
+    /// Example: `allot user add user1 run:eng run:/eng`
     Add {
-        /// What he is called
+        /// The user's name, which is also their Unix user
         name: String,
-        /// What he may do: view, run, operate or administer, alone or for a role (run:eng) or an app
+        /// Permissions: view, run, operate or administer, alone or for a role (run:eng) or a path
         /// (run:/shop), and as:USER to run tasks as another Unix user
         #[arg(default_value = "view")]
         rights: Vec<Grant>,
     },
-    /// List who may do what
+    /// List users, service accounts and groups with their permissions
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: Watch,
     },
-    /// Let somebody do more; `anonymous` is whoever does not say who he is
+    /// Grant permissions
+    ///
+    /// Example: `allot user grant user1 view:/shop`
     Grant {
-        /// Who; `group:NAME` is everybody whom a trusted OpenID provider puts into that group
+        /// A user, `anonymous` for unauthenticated callers, or `group:NAME` of an OpenID provider
         name: String,
-        /// What, as in `allot user add`
+        /// Permissions, as in `allot user add`
         #[arg(required = true)]
         rights: Vec<Grant>,
     },
-    /// Take rights back
+    /// Revoke permissions
+    ///
+    /// Example: `allot user revoke user1 view:/shop`
     Revoke {
-        /// From whom
+        /// The user or group
         name: String,
-        /// Which, as `allot user list` shows them
+        /// Permissions, as `allot user list` shows them
         #[arg(required = true)]
         rights: Vec<Grant>,
     },
-    /// Remove somebody: whatever he shows is worth nothing from now on
+    /// Delete a user and revoke their credentials permanently
+    ///
+    /// Example: `allot user rm user1`
     Rm {
-        /// Who; also the certificate of an agent
+        /// A user, a service account, a group, or the certificate name of an agent
         name: String,
     },
-    /// Make a password for HTTP clients, which know no certificates
+    /// Set a password for the web UI and HTTP clients
+    ///
+    /// Example: `allot user password user1`
     Password {
-        /// Whose
+        /// The user
         name: String,
-        /// File with a password to use; without it one is made that nobody can guess
+        /// Read the password from this file [default: generate one and print it]
         #[arg(long, value_name = "FILE")]
         password_file: Option<PathBuf>,
     },
-    /// Trust an OpenID provider: whom it calls by the name of a user here is that user
-    Trust {
-        /// Its address, as its tokens say it, such as `https://iam.example/`
-        issuer: String,
-        /// Whom its tokens for this cluster are for (`aud`)
-        #[arg(long)]
-        audience: String,
-        /// File with its public keys, which it serves at its `jwks_uri`
-        #[arg(long, value_name = "FILE")]
-        keys: PathBuf,
-    },
-    /// Trust an OpenID provider no more
+    /// Trust an OpenID Connect (OIDC) provider, or replace its settings
+    Trust(oidc::Trust),
+    /// List the trusted OIDC providers
+    Providers,
+    /// Stop trusting an OIDC provider, and end its sessions
+    ///
+    /// Example: `allot user distrust https://iam.example/`
     Distrust {
-        /// Its address
+        /// The provider's URL
         issuer: String,
     },
 }
@@ -133,15 +138,12 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             rights: texts(&rights),
         }),
         Command::Rm { name } => Change::Remove(name),
-        Command::Trust {
-            issuer,
-            audience,
-            keys,
-        } => Change::TrustIssuer(TrustIssuer {
-            issuer,
-            audience,
-            keys: files::text("the keys", &keys)?,
-        }),
+        Command::Trust(args) => return oidc::trust(ctx, args).await,
+        Command::Providers => {
+            output::shorten_nothing();
+            output::rows(ctx.output, &list(ctx).await?.issuers)?;
+            return Ok(ExitCode::SUCCESS);
+        }
         Command::Distrust { issuer } => Change::ForgetIssuer(issuer),
     };
     change_and_tell(ctx, asked).await

@@ -36,6 +36,10 @@ pub(crate) struct Args {
     /// The Unix user that jobs run as [default: yours; under root each job's owner]
     #[arg(long)]
     user: Option<String>,
+    /// Run each job as its owner, and use --user only for owners without a Unix account; needs root
+    /// [default: on under root without --user]
+    #[arg(long)]
+    multi_user: bool,
     /// Where agents on other machines, which fetch input files, and standbys reach this process
     /// [default: the address it listens on, or this machine's name when that is every interface]
     #[arg(long, value_name = "URL")]
@@ -85,6 +89,10 @@ fn user_maps(given: &[String]) -> Result<UserMaps, Failure> {
 
 /// Runs the role.
 pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+    if args.multi_user && !nix::unistd::geteuid().is_root() {
+        let why = "--multi-user needs root, to access files as their owners; run it as root";
+        return Err(Failure::Usage(why.to_owned()).into());
+    }
     let advertised_url = args.advertise.or_else(|| by_name(args.ip, args.port));
     let hosts = hosts(&[advertised_url.as_deref()], args.ip);
     let data_dir = args.data.map_or_else(|| state_folder("batch"), Ok)?;
@@ -98,6 +106,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         credentials: joined.credentials,
         name: args.name,
         as_owners: args.user.is_none(),
+        multi_user: args.multi_user,
         user_maps: user_maps(&args.user_map)?,
         user: args.user.unwrap_or_else(user),
         role_if_new: "batch".parse().ok().filter(|_| args.role.is_none()),

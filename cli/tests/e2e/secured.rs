@@ -67,7 +67,7 @@ impl Secured {
         urls.collect::<Vec<_>>().join(",")
     }
 
-    fn admin(&self) -> PathBuf {
+    pub(crate) fn admin(&self) -> PathBuf {
         self.path("master-0/admin.pem")
     }
 
@@ -191,7 +191,10 @@ fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
         denied.stderr.contains("user grant alice run:/db"),
         "{denied:?}"
     );
-    let denied = cluster.by(&alice, &["run", "--cpus=0.1", "--mem=16", "--", "true"]);
+    let denied = cluster.by(
+        &alice,
+        &["run", "--role=ops", "--cpus=0.1", "--mem=16", "--", "true"],
+    );
     assert!(
         denied.stderr.contains("alice lacks the right"),
         "{denied:?}"
@@ -385,7 +388,7 @@ fn a_right_that_is_taken_away_ends_what_goes_on_by_it() {
     run.env("ALLOT_CREDENTIALS", cluster.admin());
     let mut task = Process::start_command(run);
     task.line("begun");
-    let bob = cluster.person("bob", &["run"]);
+    let bob = cluster.person("bob", &["run", "as:*"]);
     let id = cluster.by(&bob, &["task", "list", "-o", "json"]).json()[0]["id"].clone();
     let id = id.as_str().unwrap();
     let follow = |args: &[&str]| {
@@ -403,11 +406,7 @@ fn a_right_that_is_taken_away_ends_what_goes_on_by_it() {
     for process in [&mut log, &mut events, &mut shell] {
         assert_ne!(process.wait(), 0, "{}", process.stderr());
     }
-    assert!(
-        shell.stderr().contains("user grant bob"),
-        "{}",
-        shell.stderr()
-    );
+    assert!(shell.stderr().contains("bob"), "{}", shell.stderr());
     let refused = cluster.by(&bob, &["task", "logs", id]);
     assert!(
         refused.stderr.contains("bob lacks the right"),

@@ -31,6 +31,8 @@ pub struct Config {
     pub user: String,
     /// Where that and this process are root: a job whose owner has an account here runs as him instead.
     pub as_owners: bool,
+    /// Under root, run jobs as their owners even if `user` is not root.
+    pub multi_user: bool,
     /// For the ClassAd function `userMap`.
     pub user_maps: UserMaps,
     /// The role to take offers in.
@@ -68,6 +70,7 @@ impl Default for Config {
             name: "batch".to_owned(),
             user: "root".to_owned(),
             as_owners: true,
+            multi_user: false,
             user_maps: UserMaps::default(),
             role: Role::star(),
             role_if_new: None,

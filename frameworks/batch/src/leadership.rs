@@ -265,8 +265,7 @@ impl Process {
                 role: role.to_string(),
                 path: format!("/{}", config.name),
                 user: process_user(),
-                as_owners: config.as_owners
-                    && config.user == "root"
+                as_owners: (config.multi_user || config.as_owners && config.user == "root")
                     && nix::unistd::geteuid().is_root(),
             }),
         };

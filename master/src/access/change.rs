@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{
-    AuthorityRecord, ChangeRights, IssuerRecord, MakeToken, PrincipalRecord, TokenRecord,
-    TrustIssuer,
+    AuthorityRecord, ChangeRights, MakeToken, PrincipalRecord, TokenRecord,
 };
-use allotment_security::identity::check_name;
+use allotment_security::identity::{check_name, split_generation};
 use allotment_security::rights::ANONYMOUS;
 use allotment_security::{Grant, Kind, sealed};
 use allotment_types::Timestamp;
 
-use super::{Access, GROUP, jwt};
+use super::{Access, GROUP, oidc};
 
 /// How long a token is good unless it says otherwise.
 const TOKEN_LIFE: Duration = Duration::from_secs(24 * 3600);
@@ -25,7 +24,7 @@ const ROWS_MAX: usize = 5000;
 const GROUP_MAX: usize = 200;
 
 /// What the edge brings to a change: pure code has neither random numbers nor time for passwords.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Fresh {
     /// The id and secret of a new token.
     pub token: (String, String),
@@ -35,6 +34,8 @@ pub struct Fresh {
     pub authority: Option<AuthorityRecord>,
     /// Who came in the clear lately.
     pub clear: Vec<String>,
+    /// The cluster's client secret at an OpenID provider, sealed.
+    pub client_secret: Option<bytes::Bytes>,
 }
 
 /// What was done.
@@ -47,7 +48,7 @@ pub struct Done {
 }
 
 impl Done {
-    fn new(message: impl Into<String>) -> Self {
+    pub(super) fn new(message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
             made_token: false,
@@ -119,7 +120,9 @@ impl Access {
             }
             Change::Grant(rights) => self.grant(&rights, now),
             Change::Revoke(rights) => self.revoke(&rights),
-            Change::Remove(name) => self.remove(name),
+            Change::Remove(name) => self.remove(name, seconds),
+            Change::AddTeam(team) => self.add_team(team, now),
+            Change::RemoveTeam(team) => self.remove_team(&team),
             Change::SetPassword(set) => {
                 let principal = self.principal_mut(&set.name)?;
                 if [ANONYMOUS, GROUP].contains(&&*principal.kind) {
@@ -164,17 +167,8 @@ impl Access {
                      within 45 days",
                 ))
             }
-            Change::TrustIssuer(trust) => self.trust(trust),
-            Change::ForgetIssuer(issuer) => {
-                let before = self.table.issuers.len();
-                self.table.issuers.retain(|known| known.issuer != issuer);
-                if self.table.issuers.len() == before {
-                    return Err(format!("no provider {issuer:?} is trusted here"));
-                }
-                Ok(Done::new(format!(
-                    "{issuer} vouches for nobody here any more"
-                )))
-            }
+            Change::TrustIssuer(trust) => self.trust(trust, fresh.client_secret),
+            Change::ForgetIssuer(issuer) => self.distrust(&issuer),
         }
     }
 
@@ -218,7 +212,7 @@ impl Access {
             return Err(full());
         }
         match (kind, &make.name) {
-            (_, Some(name)) => check_name(name)?,
+            (_, Some(name)) => check_new_name(name)?,
             (Kind::User | Kind::Program, None) => {
                 return Err(format!("a {kind} needs a name; give one"));
             }
@@ -276,7 +270,7 @@ impl Access {
             return Ok(false);
         }
         let name = name.ok_or("a program needs a name; give one")?;
-        check_name(name)?;
+        check_new_name(name)?;
         let before = self.table.principals.clone();
         let rights = ["run", "as:*"].map(ToOwned::to_owned).to_vec();
         self.know(kind, name, rights, now)?;
@@ -318,7 +312,7 @@ impl Access {
         Ok(())
     }
 
-    fn grant(&mut self, asked: &ChangeRights, now: Timestamp) -> Result<Done, String> {
+    pub(super) fn grant(&mut self, asked: &ChangeRights, now: Timestamp) -> Result<Done, String> {
         let rights = read(&asked.rights)?;
         let group = group_of(&asked.name);
         if group.is_some() && self.principal_mut(&asked.name).is_err() {
@@ -361,12 +355,13 @@ impl Access {
         Ok(done)
     }
 
-    fn remove(&mut self, name: String) -> Result<Done, String> {
+    fn remove(&mut self, name: String, seconds: u64) -> Result<Done, String> {
         if name == ANONYMOUS {
             return Err("take rights from it instead, with `allot user revoke`".to_owned());
         }
         let is_group = group_of(&name).is_some();
-        if !is_group {
+        let has_session = self.table.sessions.iter().any(|open| open.name == name);
+        if !is_group && !has_session {
             check_name(&name)?;
         }
         let before = self.table.principals.len();
@@ -381,6 +376,11 @@ impl Access {
         if is_group && !was_there {
             return Err(format!("there is no {name}; see `allot user list`"));
         }
+        if !is_group {
+            self.table.sessions.retain(|open| open.name != name);
+            let revoked = self.table.revocations.entry(name.clone()).or_default();
+            (revoked.generation, revoked.at) = (revoked.generation.saturating_add(1), seconds);
+        }
         if !was_there && !self.table.removed.contains(&name) {
             // The certificate of an agent: nobody counts them.
             if self.table.removed.len() >= ROWS_MAX {
@@ -389,7 +389,7 @@ impl Access {
             self.table.removed.push(name.clone());
         }
         Ok(Done::new(format!(
-            "whatever {name} shows is worth nothing any more"
+            "{name} is removed, and all their credentials are revoked permanently"
         )))
     }
 
@@ -429,27 +429,20 @@ impl Access {
             }
         }
     }
+}
 
-    fn trust(&mut self, trust: TrustIssuer) -> Result<Done, String> {
-        let n_keys = jwt::check_keys(&trust.keys)?;
-        if !trust.issuer.starts_with("https://") || trust.audience.is_empty() {
-            return Err(
-                "give the provider as https://..., and the audience that its tokens for \
-                        this cluster name"
-                    .to_owned(),
-            );
-        }
-        let issuer = trust.issuer;
-        self.table.issuers.retain(|known| known.issuer != issuer);
-        self.table.issuers.push(IssuerRecord {
-            issuer: issuer.clone(),
-            audience: trust.audience,
-            keys: trust.keys,
-        });
-        Ok(Done::new(format!(
-            "whom {issuer} vouches for is known by the `sub` of his token, {n_keys} keys are trusted"
-        )))
+/// Checks that a certificate for this name cannot be taken for another principal's.
+fn check_new_name(name: &str) -> Result<(), String> {
+    check_name(name)?;
+    // Room for a generation.
+    let is_short = name.len() + 14 <= allotment_security::identity::NAME_MAX;
+    if split_generation(name).1 > 0 || name.starts_with(oidc::SESSION) || !is_short {
+        return Err(format!(
+            "the name {name} is reserved or longer than 114 characters; choose one that neither \
+             starts with `session+` nor ends with `+gen` and a number"
+        ));
     }
+    Ok(())
 }
 
 fn full() -> String {

@@ -1,143 +1,200 @@
-//! Tokens of OpenID providers (RFC 7519), signed with ES256 or RS256.
+//! Validates the tokens of OpenID providers (RFC 7519).
 //!
-//! Read here and not by a library: those that there are take a minute of leeway, ignore `nbf` unless
-//! told, and bring an implementation of RSA for which an advisory is open. Everything that a token
-//! must say is asked for; a token that does not say it is worth nothing.
+//! `jsonwebtoken` checks the signature, issuer and audience. The times are checked here, because it
+//! would read the system clock.
 
-use allotment_proto::allot::IssuerRecord;
+use allotment_proto::allot::{IssuerOptions, IssuerRecord};
 use allotment_types::Timestamp;
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey,
-};
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
+use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation, dangerous};
 use serde_json::Value;
 
 /// The longest token: some providers list dozens of groups.
 const TOKEN_MAX: usize = 16 * 1024;
-/// A set of keys that is longer is something else.
-const KEYS_MAX: usize = 64 * 1024;
+/// The largest key set.
+pub const KEYS_MAX: usize = 64 * 1024;
+/// The longest user name.
+const NAME_MAX: usize = 256;
+/// The audience of WLCG tokens that are meant for every service.
+const ANY_AUDIENCE: &str = "https://wlcg.cern.ch/jwt/v1/any";
 
-/// What a provider says.
+/// What a valid token says.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Said {
-    /// Whom it is about (`sub`).
-    pub subject: String,
-    /// The groups that he is in (`groups`, `wlcg.groups`), without a slash before them.
+pub struct Claims {
+    /// The value of the provider's name claim.
+    pub name: String,
+    /// From `groups` and `wlcg.groups`, without leading slashes.
     pub groups: Vec<String>,
+    /// When it was issued (`iat`, else `nbf`), in seconds since the Unix epoch.
+    pub issued_at: Option<u64>,
 }
 
-/// What the token says, if one of these providers signed it for this cluster and it is good now.
+/// What a token is used for, which decides its audience.
+#[derive(Debug, Clone, Copy)]
+pub enum Purpose<'a> {
+    /// It came in an `Authorization` header.
+    Bearer,
+    /// It is the ID token of a login, which sent this nonce.
+    Login(Option<&'a str>),
+}
+
+/// Why a token is rejected.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Invalid {
+    /// The provider may have rotated its keys.
+    #[error("the OIDC token is not signed with a known key of its provider; get a new one")]
+    Signature,
+    /// Any other reason, as a predicate.
+    #[error("the OIDC token {0}; get a new one")]
+    Other(String),
+}
+
+fn invalid(what: impl Into<String>) -> Invalid {
+    Invalid::Other(what.into())
+}
+
+/// A provider's options, with defaults for those that older versions stored none of.
+pub fn options(issuer: &IssuerRecord) -> &IssuerOptions {
+    static DEFAULTS: std::sync::LazyLock<IssuerOptions> =
+        std::sync::LazyLock::new(IssuerOptions::default);
+    issuer.options.as_ref().unwrap_or(&DEFAULTS)
+}
+
+/// The trusted provider that a token claims to be from. The token is not validated.
 ///
 /// # Errors
-/// What is wrong with it.
-pub fn read(token: &str, issuers: &[IssuerRecord], now: Timestamp) -> Result<Said, String> {
-    let wrong = |what: &str| format!("the token of the OpenID provider {what}; get a new one");
+/// It is malformed, or from another provider.
+pub fn issuer_of<'a>(
+    token: &str,
+    issuers: &'a [IssuerRecord],
+) -> Result<&'a IssuerRecord, Invalid> {
     if token.len() > TOKEN_MAX {
-        return Err(wrong("is too long"));
+        return Err(invalid(format!("is longer than {TOKEN_MAX} bytes")));
     }
-    let mut parts = token.split('.');
-    let (Some(head), Some(body), Some(signature), None) =
-        (parts.next(), parts.next(), parts.next(), parts.next())
-    else {
-        return Err(wrong("is none"));
-    };
-    let said = json(body).ok_or_else(|| wrong("cannot be read"))?;
-    let head_said = json(head).ok_or_else(|| wrong("cannot be read"))?;
-    let issuer = said["iss"].as_str().unwrap_or_default();
+    let claims: Value =
+        dangerous::insecure_decode_claims(token).map_err(|_| invalid("is malformed"))?;
+    let issuer = claims["iss"].as_str().unwrap_or_default();
     let known = issuers.iter().find(|known| known.issuer == issuer);
-    let known = known.ok_or_else(|| wrong("is of a provider that is not trusted here"))?;
-    let signed = &token[..head.len() + 1 + body.len()];
-    let signature = decode(signature).ok_or_else(|| wrong("has no signature"))?;
-    let is_good = keys(&known.keys)
-        .iter()
-        .filter(|key| head_said["kid"].is_null() || key["kid"] == head_said["kid"])
-        .any(|key| verifies(key, &head_said["alg"], signed.as_bytes(), &signature));
-    if !is_good {
-        return Err(wrong("is not signed with a key of its provider"));
-    }
-    let audience = |value: &Value| value.as_str() == Some(&known.audience);
-    let is_meant = match &said["aud"] {
-        Value::Array(all) => all.iter().any(audience),
-        one => audience(one),
-    };
-    if !is_meant {
-        return Err(wrong(&format!("is not for {}", known.audience)));
-    }
-    let now = now.as_secs_f64();
-    let time = |name: &str| said[name].as_f64();
-    match time("exp") {
-        Some(ends) if ends > now => {}
-        _ => return Err(wrong("is over, or never ends")),
-    }
-    if time("nbf").is_some_and(|begins| begins > now) {
-        return Err(wrong("is not good yet"));
-    }
-    let subject = said["sub"].as_str().filter(|subject| !subject.is_empty());
-    let lists = ["groups", "wlcg.groups"].map(|claim| said[claim].as_array());
-    let groups = lists.into_iter().flatten().flatten();
-    let groups =
-        groups.filter_map(|group| Some(group.as_str()?.trim_start_matches('/').to_owned()));
-    Ok(Said {
-        subject: subject.ok_or_else(|| wrong("names nobody"))?.to_owned(),
-        groups: groups.collect(),
+    known.ok_or_else(|| {
+        invalid(format!(
+            "is from {issuer:.200}, which is not a trusted provider"
+        ))
     })
 }
 
-/// Whether these are public keys that can be used, and how many.
+/// Validates a token against a provider and its current `keys`.
 ///
 /// # Errors
-/// What was expected.
+/// What is wrong with it.
+pub fn validate(
+    token: &str,
+    (issuer, keys): (&IssuerRecord, &str),
+    purpose: Purpose<'_>,
+    now: Timestamp,
+) -> Result<Claims, Invalid> {
+    let options = options(issuer);
+    let mut audiences = vec![issuer.audience.as_str()];
+    match purpose {
+        Purpose::Bearer => audiences.extend(options.any_audience().then_some(ANY_AUDIENCE)),
+        Purpose::Login(_) => audiences = vec![options.client_id()],
+    }
+    let claims = verified(token, (&issuer.issuer, keys), &audiences)?;
+    check_times(&claims, options.clock_skew_seconds(), now)?;
+    if let Purpose::Login(Some(nonce)) = purpose
+        && claims["nonce"] != nonce
+    {
+        return Err(invalid("belongs to another login"));
+    }
+    let claim = options.name_claim();
+    if claim == "email" && claims["email_verified"] == false {
+        return Err(invalid("has an unverified email address"));
+    }
+    let name = claims[claim]
+        .as_str()
+        .filter(|name| (1..=NAME_MAX).contains(&name.len()) && !name.contains(char::is_control));
+    let name = name.ok_or_else(|| invalid(format!("has no valid claim `{claim}`")))?;
+    let lists = ["groups", "wlcg.groups"].map(|claim| claims[claim].as_array());
+    let groups = lists.into_iter().flatten().flatten();
+    let groups =
+        groups.filter_map(|group| Some(group.as_str()?.trim_start_matches('/').to_owned()));
+    Ok(Claims {
+        name: name.to_owned(),
+        groups: groups.collect(),
+        issued_at: claims["iat"].as_u64().or_else(|| claims["nbf"].as_u64()),
+    })
+}
+
+fn verified(
+    token: &str,
+    (issuer, keys): (&str, &str),
+    audiences: &[&str],
+) -> Result<Value, Invalid> {
+    super::signatures::install();
+    let header = jsonwebtoken::decode_header(token).map_err(|_| invalid("is malformed"))?;
+    let mut validation = Validation::new(header.alg);
+    validation.set_issuer(&[issuer]);
+    validation.set_audience(audiences);
+    validation.set_required_spec_claims(&["iss", "aud"]);
+    validation.validate_exp = false;
+    let candidates = public_keys(keys).into_iter().filter(|(id, key)| {
+        key.family() == header.alg.family() && (header.kid.is_none() || *id == header.kid)
+    });
+    for (_, key) in candidates {
+        match jsonwebtoken::decode(token, &key, &validation).map_err(|error| error.into_kind()) {
+            Ok(decoded) => return Ok(decoded.claims),
+            Err(ErrorKind::InvalidSignature) => {}
+            Err(ErrorKind::InvalidAudience | ErrorKind::MissingRequiredClaim(_)) => {
+                return Err(invalid(format!("is not for the audience {}", audiences[0])));
+            }
+            Err(_) => return Err(invalid("is malformed")),
+        }
+    }
+    Err(Invalid::Signature)
+}
+
+fn check_times(claims: &Value, skew: u32, now: Timestamp) -> Result<(), Invalid> {
+    let (seconds, skew) = (now.as_secs_f64(), f64::from(skew));
+    let time = |name: &str| claims[name].as_f64();
+    let expires = time("exp").ok_or_else(|| invalid("has no expiry time"))?;
+    if expires + skew <= seconds {
+        return Err(invalid(format!("expired {:.0} s ago", seconds - expires)));
+    }
+    let mut starts = ["nbf", "iat"].into_iter().filter_map(time);
+    match starts.find(|start| *start > seconds + skew) {
+        Some(start) => Err(invalid(format!(
+            "is valid only in {:.0} s, so the master's or the provider's clock is wrong",
+            start - seconds
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The signing keys of a JSON Web Key Set, with their ids. Keys of unknown types are skipped.
+fn public_keys(set: &str) -> Vec<(Option<String>, DecodingKey)> {
+    let set: Value = serde_json::from_str(set).unwrap_or_default();
+    let keys = set["keys"].as_array().into_iter().flatten();
+    keys.filter_map(|key| {
+        let jwk: Jwk = serde_json::from_value(key.clone()).ok()?;
+        let key = DecodingKey::from_jwk(&jwk).ok()?;
+        let signs = key.family() != AlgorithmFamily::Hmac
+            && jwk.common.public_key_use != Some(PublicKeyUse::Encryption);
+        signs.then_some((jwk.common.key_id, key))
+    })
+    .collect()
+}
+
+/// The number of usable keys in a JSON Web Key Set.
+///
+/// # Errors
+/// There are none, or the set is too large.
 pub fn check_keys(text: &str) -> Result<usize, String> {
-    let usable = keys(text)
-        .iter()
-        .filter(|key| algorithm(key).is_some())
-        .count();
+    let usable = public_keys(text).len();
     if text.len() > KEYS_MAX || usable == 0 {
-        return Err(
-            "these are no public keys of an OpenID provider; give the JSON that its jwks_uri names, \
-             with keys for ES256 or RS256"
-                .to_owned(),
-        );
+        return Err(format!(
+            "the key set has no RSA, EC or Ed25519 public key, or exceeds {KEYS_MAX} bytes; use the \
+             JSON at the provider's jwks_uri"
+        ));
     }
     Ok(usable)
-}
-
-fn decode(text: &str) -> Option<Vec<u8>> {
-    URL_SAFE_NO_PAD.decode(text).ok()
-}
-
-fn json(text: &str) -> Option<Value> {
-    serde_json::from_slice(&decode(text)?).ok()
-}
-
-fn keys(text: &str) -> Vec<Value> {
-    let set: Value = serde_json::from_str(text).unwrap_or_default();
-    set["keys"].as_array().cloned().unwrap_or_default()
-}
-
-/// The one algorithm that a key is for: a token does not choose.
-fn algorithm(key: &Value) -> Option<&'static str> {
-    match (key["kty"].as_str()?, key["crv"].as_str()) {
-        ("EC", Some("P-256")) => Some("ES256"),
-        ("RSA", _) => Some("RS256"),
-        _ => None,
-    }
-}
-
-fn verifies(key: &Value, named: &Value, signed: &[u8], signature: &[u8]) -> bool {
-    let part = |name: &str| decode(key[name].as_str()?);
-    let wanted = algorithm(key).filter(|algorithm| named.as_str() == Some(algorithm));
-    let checked = match wanted {
-        Some("ES256") => part("x").zip(part("y")).map(|(x, y)| {
-            let point = [&[4][..], &x, &y].concat();
-            UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(signed, signature)
-        }),
-        Some(_) => part("n").zip(part("e")).map(|(n, e)| {
-            let key = RsaPublicKeyComponents { n, e };
-            key.verify(&RSA_PKCS1_2048_8192_SHA256, signed, signature)
-        }),
-        None => None,
-    };
-    matches!(checked, Some(Ok(())))
 }

@@ -1,8 +1,9 @@
 //! Who belongs to the cluster and what he may do: the table in the registry, and every change of it.
 //!
 //! - this file: who somebody is, by what he shows. [`change`]: what operators change.
-//! - [`jwt`]: tokens of OpenID providers.
 //! - [`rotation`]: the holders of certificates of an old CA.
+//! - [`oidc`]: OpenID providers and login sessions. [`jwt`], `signatures`: their tokens.
+//! - `teams`: teams and their members.
 //!
 //! Pure: random numbers, the time and whether a password is right come from outside. The table is
 //! one value of the store, in a namespace that frameworks cannot reach, so that masters of earlier
@@ -10,12 +11,16 @@
 
 pub mod change;
 pub mod jwt;
+pub mod oidc;
 pub mod rotation;
+mod signatures;
+mod teams;
 
 use std::collections::BTreeSet;
 
 use allotment_proto::allot::{AccessTable, AuthorityRecord, PrincipalRecord, TokenRecord};
 use allotment_security::authority::hex;
+use allotment_security::identity::{certificate_name, split_generation};
 use allotment_security::rights::{ANONYMOUS, Scope};
 use allotment_security::{Caller, Denied, Grant, Identity, Kind, Right, sealed};
 use allotment_types::Timestamp;
@@ -24,7 +29,9 @@ use prost::Message as _;
 
 /// Where the table stands in the store.
 pub const NAMESPACE: &str = "allotment/access";
-/// Its key.
+/// Where secrets are in the store.
+pub const SECRETS_NAMESPACE: &str = "allotment/secrets";
+/// The table's key.
 pub const KEY: &str = "table";
 /// Whose certificate every master keeps in its data folder: whoever can read that rules the cluster
 /// anyway.
@@ -32,6 +39,9 @@ pub const ADMIN: &str = "admin";
 
 /// The kind of a principal that is a group of an OpenID provider, and what its name begins with.
 pub const GROUP: &str = "group";
+
+/// The most namespaces with an owner.
+const NAMESPACES_MAX: usize = 1000;
 
 /// The table. Empty: the cluster is not secured, and everybody may do everything.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -144,11 +154,14 @@ impl Access {
     /// # Errors
     /// He was removed since.
     pub fn certified(&self, identity: &Identity) -> Result<Caller, Denied> {
-        let name = &identity.name;
+        if let (Kind::User, Some(id)) = (identity.kind, identity.name.strip_prefix(oidc::SESSION)) {
+            return self.by_session(id);
+        }
+        let (name, generation) = split_generation(&identity.name);
         let removed = || {
             Denied::because(format!(
-                "{identity} was removed from the cluster; whoever administers it can let him in again \
-                 with `allot {} add`",
+                "{identity} was removed from the cluster, which revoked these credentials; ask an \
+                 administrator for a new token (`allot {} add`)",
                 match identity.kind {
                     Kind::User => "user",
                     Kind::Master | Kind::Agent | Kind::Program => "token",
@@ -157,7 +170,8 @@ impl Access {
         };
         match identity.kind {
             Kind::Master => Ok(Caller::of(identity, everything())),
-            Kind::Agent if self.table.removed.contains(name) => Err(removed()),
+            _ if generation != self.generation(name) => Err(removed()),
+            Kind::Agent if self.table.removed.iter().any(|r| r == name) => Err(removed()),
             Kind::Agent => Ok(Caller::of(identity, Vec::new())),
             Kind::Program | Kind::User => {
                 let found = self.principal(name);
@@ -166,6 +180,17 @@ impl Access {
                 Ok(Caller::of(identity, grants(&found.rights)))
             }
         }
+    }
+
+    fn generation(&self, name: &str) -> u32 {
+        let revoked = self.table.revocations.get(name);
+        revoked.map_or(0, |revoked| revoked.generation)
+    }
+
+    /// The name in a new certificate of this principal. It changes with every removal, so that
+    /// earlier certificates stay revoked if the name is added again.
+    pub fn certificate_name(&self, principal: &str) -> String {
+        certificate_name(principal, self.generation(principal))
     }
 
     /// Somebody by the random token that was made for him; as a password it comes with his name.
@@ -188,34 +213,6 @@ impl Access {
         let found = self.principal(name)?;
         let kind = found.kind.parse().ok()?;
         Some(Caller::new(kind, name, grants(&found.rights)))
-    }
-
-    /// Somebody whom an OpenID provider vouches for.
-    ///
-    /// # Errors
-    /// What is wrong with the token, or that nobody here is called so.
-    pub fn by_provider(&self, token: &str, now: Timestamp) -> Result<Caller, Denied> {
-        let said = jwt::read(token, &self.table.issuers, now).map_err(Denied::because)?;
-        let subject = said.subject;
-        let groups: Vec<&PrincipalRecord> = said
-            .groups
-            .iter()
-            .filter_map(|group| self.principal(&format!("{GROUP}:{group}")))
-            .collect();
-        let known = self.principal(&subject);
-        let is_user = known.is_none_or(|known| known.kind == Kind::User.as_str());
-        if !is_user || known.is_none() && groups.is_empty() {
-            return Err(Denied::because(format!(
-                "the token says {subject:?}, who has no rights here; whoever administers the cluster \
-                 adds him with `allot user add {subject}`, or a group of his with `allot user grant \
-                 {GROUP}:NAME`"
-            )));
-        }
-        let rights = known.into_iter().chain(groups).flat_map(|p| &p.rights);
-        let mut rights: Vec<String> = rights.cloned().collect();
-        rights.sort_unstable();
-        rights.dedup();
-        Ok(Caller::new(Kind::User, subject, grants(&rights)))
     }
 
     /// What somebody becomes who shows this token, and whether the table has changed by it.
@@ -271,8 +268,27 @@ impl Access {
                 "the namespace {namespace:?} of the store belongs to {owner}, and {name} asks; \
                  frameworks keep what they write under their own names"
             ))),
+            None if self.is_reserved_for_another(caller, namespace) => {
+                Err(Denied::because(format!(
+                    "the namespace {namespace:?} of the store is reserved for the framework or user of \
+                 that name; choose another"
+                )))
+            }
+            None if self.table.namespaces.len() >= NAMESPACES_MAX => Err(Denied::because(format!(
+                "{NAMESPACES_MAX} namespaces of the store have owners already; use one of yours"
+            ))),
             None => Ok(false),
         }
+    }
+
+    /// Keeps a user from claiming the namespace of a framework that has not started yet.
+    fn is_reserved_for_another(&self, caller: &Caller, namespace: &str) -> bool {
+        let is_known = ["services", "batch", "spark"].contains(&namespace)
+            || self.principal(namespace).is_some();
+        is_known
+            && caller.name() != Some(namespace)
+            && caller.kind() == Some(Kind::User)
+            && !caller.can(Right::Run, allotment_security::Object::Cluster)
     }
 
     /// From now on a namespace is this caller's.

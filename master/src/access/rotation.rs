@@ -5,6 +5,7 @@
 
 use allotment_proto::allot::{AuthorityRecord, HolderView};
 use allotment_security::Kind;
+use allotment_security::identity::split_generation;
 
 use super::{ADMIN, Access, fingerprint};
 
@@ -122,10 +123,13 @@ impl Access {
         let is_old = |id: &str| old.iter().any(|authority| authority.id == id);
         let mut records = std::collections::BTreeMap::<_, Vec<&Issued>>::new();
         for issued in &census.issued {
-            records
-                .entry((issued.kind, &*issued.name))
-                .or_default()
-                .push(issued);
+            let (principal, generation) = split_generation(&issued.name);
+            if generation == self.generation(principal) {
+                records
+                    .entry((issued.kind, principal))
+                    .or_default()
+                    .push(issued);
+            }
         }
         let masters = census.stale_masters.iter();
         let mut holders: Vec<_> = masters
@@ -197,7 +201,7 @@ impl Access {
                     .machine
                     .as_ref()
                     .is_none_or(|machine| *machine == issued.machine);
-            !(holder.name == issued.name && here)
+            !(holder.name == split_generation(&issued.name).0 && here)
         });
         self.table.locked_out.len() < before
     }

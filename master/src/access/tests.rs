@@ -1,5 +1,7 @@
 use allotment_proto::allot::change_access_request::Change;
-use allotment_proto::allot::{ChangeRights, IssuerRecord, MakeToken, RequireProof, SetPassword};
+use allotment_proto::allot::{
+    ChangeRights, IssuerOptions, IssuerRecord, MakeToken, RequireProof, SetPassword,
+};
 use allotment_security::Object;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -218,6 +220,7 @@ impl Provider {
             keys: format!(
                 r#"{{"keys":[{{"kty":"EC","crv":"P-256","kid":"k","x":"{x}","y":"{y}"}}]}}"#
             ),
+            ..IssuerRecord::default()
         }
     }
 
@@ -232,6 +235,89 @@ impl Provider {
     }
 }
 
+fn claims(token: &str, issuers: &[IssuerRecord]) -> Result<jwt::Claims, String> {
+    let issuer = jwt::issuer_of(token, issuers).map_err(|why| why.to_string())?;
+    let claims = jwt::validate(token, (issuer, &issuer.keys), jwt::Purpose::Bearer, NOW);
+    claims.map_err(|why| why.to_string())
+}
+
+#[test]
+fn options_choose_the_name_claim_the_audience_and_the_clock_skew() {
+    let provider = Provider::new();
+    let name = |options: IssuerOptions, rest: &str| {
+        let issuer = IssuerRecord {
+            options: Some(options),
+            ..provider.trusted()
+        };
+        let body = format!(r#"{{"iss":"https://iam.example","sub":"1",{rest}}}"#);
+        claims(&provider.sign(r#"{"alg":"ES256"}"#, &body), &[issuer]).map(|claims| claims.name)
+    };
+    let strict = IssuerOptions {
+        clock_skew_seconds: Some(0),
+        ..IssuerOptions::default()
+    };
+    let wide = IssuerOptions {
+        name_claim: Some("email".to_owned()),
+        any_audience: Some(true),
+        ..IssuerOptions::default()
+    };
+    for rest in [
+        r#""email":"a@b","aud":"https://wlcg.cern.ch/jwt/v1/any","exp":1800000060"#,
+        r#""email":"a@b","aud":"allotment","exp":1799999970"#,
+        r#""email":"a@b","aud":"allotment","exp":1800000060,"iat":1800000030"#,
+    ] {
+        assert_eq!(name(wide.clone(), rest).as_deref(), Ok("a@b"));
+        assert!(name(strict.clone(), rest).is_err(), "{rest}");
+    }
+    let valid = r#""aud":"allotment","exp":1800000060"#;
+    assert!(name(wide.clone(), valid).unwrap_err().contains("`email`"));
+    let unverified = format!(r#"{valid},"email":"a@b","email_verified":false"#);
+    assert!(name(wide, &unverified).unwrap_err().contains("unverified"));
+}
+
+#[test]
+fn credentials_of_a_removed_name_stay_revoked_when_it_is_added_again() {
+    for kind in [Kind::User, Kind::Program, Kind::Agent] {
+        let mut access = secured();
+        let mut earlier = Vec::new();
+        for _ in 0..3 {
+            change(&mut access, token(kind.as_str(), Some("one"), &[])).unwrap();
+            let current = identity(kind, &access.certificate_name("one"));
+            assert_eq!(access.certified(&current).unwrap().name(), Some("one"));
+            assert!(earlier.iter().all(|old| access.certified(old).is_err()));
+            change(&mut access, Change::Remove("one".to_owned())).unwrap();
+            earlier.push(current);
+        }
+    }
+    for name in ["one+gen3", "session+1"] {
+        assert!(change(&mut secured(), token("user", Some(name), &[])).is_err());
+    }
+}
+
+#[test]
+fn a_session_ends_when_it_expires_or_its_user_is_removed() {
+    let (mut access, issuer) = (secured(), Provider::new().trusted());
+    change(&mut access, Change::Grant(rights("group:eng", &["view"]))).unwrap();
+    let claims = jwt::Claims {
+        name: "idp|1".to_owned(),
+        groups: vec!["eng".to_owned()],
+        issued_at: Some(1_799_999_000),
+    };
+    let ends_at = access.start_session((&issuer, &claims), ("s1", Some("cookie")), NOW);
+    assert_eq!(access.by_cookie("cookie").unwrap().name(), Some("idp|1"));
+    assert!(access.by_cookie("other").is_none() && !access.end_sessions(None, NOW));
+    let mut later = access.clone();
+    assert!(later.end_sessions(None, Timestamp::from_secs(ends_at.unwrap())));
+    assert!(later.by_cookie("cookie").is_none());
+    change(&mut access, Change::Remove("idp|1".to_owned())).unwrap();
+    assert!(
+        access
+            .certified(&identity(Kind::User, "session+s1"))
+            .is_err()
+    );
+    assert!(access.by_claims(&issuer, &claims).is_err());
+}
+
 #[test]
 fn a_token_of_a_provider_must_say_everything_and_be_signed_by_its_key() {
     let provider = Provider::new();
@@ -240,7 +326,7 @@ fn a_token_of_a_provider_must_say_everything_and_be_signed_by_its_key() {
     assert!(jwt::check_keys(r#"{"keys":[]}"#).is_err());
     let head = r#"{"alg":"ES256","kid":"k"}"#;
     let body = r#"{"iss":"https://iam.example","aud":["x","allotment"],"sub":"alice","exp":1800000060,"nbf":1799999990}"#;
-    let subject = |token: &str| jwt::read(token, &issuers, NOW).map(|said| said.subject);
+    let subject = |token: &str| claims(token, &issuers).map(|claims| claims.name);
     let good = provider.sign(head, body);
     assert_eq!(subject(&good), Ok("alice".to_owned()));
     let none = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
@@ -250,9 +336,9 @@ fn a_token_of_a_provider_must_say_everything_and_be_signed_by_its_key() {
         provider.sign(r#"{"alg":"HS256","kid":"k"}"#, body),
         provider.sign(r#"{"alg":"RS256","kid":"k"}"#, body),
         provider.sign(r#"{"alg":"ES256","kid":"other"}"#, body),
-        provider.sign(head, &body.replace("1800000060", "1799999999")),
+        provider.sign(head, &body.replace("1800000060", "1799999940")),
         provider.sign(head, &body.replace(",\"exp\":1800000060", "")),
-        provider.sign(head, &body.replace("1799999990", "1800000060")),
+        provider.sign(head, &body.replace("1799999990", "1800000061")),
         provider.sign(head, &body.replace("\"allotment\"", "\"other\"")),
         provider.sign(head, &body.replace("iam.example", "evil.example")),
         Provider::new().sign(head, body),
@@ -275,6 +361,7 @@ fn a_group_of_a_provider_brings_its_rights_to_everybody_in_it() {
         issuer: trusted.issuer,
         audience: trusted.audience,
         keys: trusted.keys,
+        ..Default::default()
     };
     change(&mut access, Change::TrustIssuer(trust)).unwrap();
     let token = |subject: &str, groups: &str| {
@@ -285,7 +372,8 @@ fn a_group_of_a_provider_brings_its_rights_to_everybody_in_it() {
     };
     let carol = token("carol", r#""wlcg.groups":["/cms/users"]"#);
     let may = |access: &Access, token: &str, role: &str| {
-        let caller = access.by_provider(token, NOW);
+        let claims = claims(token, access.issuers()).unwrap();
+        let caller = access.by_claims(&access.issuers()[0], &claims);
         caller.map(|caller| caller.can(Right::Run, Object::Role(role)))
     };
     let unknown = may(&access, &carol, "eng").unwrap_err().to_string();

@@ -165,6 +165,18 @@ pub(super) struct Home {
     pub(super) recovered: Recovered,
 }
 
+/// Closes the registry to other users, also where an earlier version left it readable. The
+/// directory itself may be shared with other things, and keeps its mode.
+fn make_private(folder: &Path) -> std::io::Result<()> {
+    let log = std::fs::read_dir(folder.join(LOG_FOLDER))
+        .into_iter()
+        .flatten();
+    let log = log.flatten().map(|entry| entry.path());
+    let own = [LOG_FOLDER, "registry.redb", "registry.redb.imported"].map(|name| folder.join(name));
+    log.chain(own)
+        .try_for_each(|path| allotment_security::private::restrict(&path))
+}
+
 /// A folder that nobody else uses as long as this lives.
 #[derive(Debug)]
 pub(super) struct Folder {
@@ -179,6 +191,7 @@ impl Folder {
             source,
         };
         std::fs::create_dir_all(path).map_err(refuse)?;
+        make_private(path).map_err(refuse)?;
         let file = File::create(path.join("master.lock")).map_err(refuse)?;
         match allotment_types::lock_soon(&file) {
             Ok(()) => Ok(Self {
@@ -362,33 +375,42 @@ impl Folder {
         if let Some(secret) = self.secret(given)? {
             return Ok(secret);
         }
-        let random = || uuid::Uuid::new_v4().simple().to_string();
-        let secret = format!("{}{}", random(), random());
-        self.write(SECRET_FILE, &secret)?;
-        Ok(secret)
+        create_secret(&self.path)
     }
 
-    /// Writes a small file that only its owner may read, whole or not at all.
     fn write(&self, name: &str, text: &str) -> Result<(), RegistryError> {
-        let (file, unfinished) = (self.path.join(name), self.path.join(format!("{name}.new")));
-        let written = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&unfinished)
-            .and_then(|mut opened| {
-                opened.write_all(text.as_bytes())?;
-                opened.write_all(b"\n")?;
-                opened.sync_all()
-            })
-            .and_then(|()| std::fs::rename(&unfinished, &file))
-            .and_then(|()| File::open(&self.path)?.sync_all());
-        written.map_err(|source| RegistryError::Folder {
-            folder: file,
-            source,
-        })
+        write_private(&self.path, name, text)
     }
+}
+
+/// Creates the masters' secret in the data directory of a master that has none.
+pub(super) fn create_secret(folder: &Path) -> Result<String, RegistryError> {
+    let random = || uuid::Uuid::new_v4().simple().to_string();
+    let secret = format!("{}{}", random(), random());
+    write_private(folder, SECRET_FILE, &secret)?;
+    Ok(secret)
+}
+
+/// Writes a small file that only its owner may read, whole or not at all.
+fn write_private(folder: &Path, name: &str, text: &str) -> Result<(), RegistryError> {
+    let (file, unfinished) = (folder.join(name), folder.join(format!("{name}.new")));
+    let written = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&unfinished)
+        .and_then(|mut opened| {
+            opened.write_all(text.as_bytes())?;
+            opened.write_all(b"\n")?;
+            opened.sync_all()
+        })
+        .and_then(|()| std::fs::rename(&unfinished, &file))
+        .and_then(|()| File::open(folder)?.sync_all());
+    written.map_err(|source| RegistryError::Folder {
+        folder: file,
+        source,
+    })
 }
 
 /// A member's number: random, so that a removed one is never mistaken for a new one.

@@ -23,7 +23,7 @@ use tonic::{Code, Request as Wire, Response, Status, Streaming};
 use tracing::warn;
 
 use super::access::gate::Call;
-use super::access::streams::{checked, shut_out};
+use super::access::streams::{Subscription, admit};
 use super::access::{Published, Security};
 use super::driver::Event;
 use super::handover::Handover;
@@ -191,19 +191,21 @@ impl CoreService {
     fn read<T: Send + 'static>(
         &self,
         mut from: Streaming<T>,
-        (mut dead, caller): (oneshot::Receiver<()>, Caller),
+        (mut dead, shut_out): (
+            oneshot::Receiver<()>,
+            impl Future<Output = Status> + Send + 'static,
+        ),
         said: impl Fn(T) -> Input + Send + 'static,
         closed: Input,
     ) {
         let events = self.events.clone();
-        let needs = (caller.kind() != Some(Kind::Agent)).then_some((Right::Run, Object::Something));
-        let mut shut_out = Box::pin(shut_out(caller, self.table.clone(), needs));
+        let mut shut_out = Box::pin(shut_out);
         tokio::spawn(async move {
             loop {
                 let message = tokio::select! {
                     message = from.message() => message,
                     _ = &mut dead => break,
-                    () = &mut shut_out => break,
+                    _ = &mut shut_out => break,
                 };
                 let message = match message {
                     Ok(Some(message)) => message,
@@ -262,14 +264,16 @@ impl Scheduler for CoreService {
         let (outbox, outgoing, dead) = outbox(Bound::PEER);
         let opened = Event::Framework(conn, outbox);
         self.events.send(opened).await.map_err(|_| stopping())?;
-        let caller = Call::of(&request).caller.clone();
-        let who = caller.clone();
-        let said = move |call| Input::FrameworkCall {
-            conn,
-            call: checked(&who, call),
+        let stream = Arc::new((Call::of(&request), Subscription::default()));
+        let watched = Arc::clone(&stream);
+        let shut_out = async move { watched.0.until(|now| watched.1.allows(now)).await };
+        let said = move |call| {
+            let call = admit(&stream.0, call);
+            stream.1.note(&call);
+            Input::FrameworkCall { conn, call }
         };
         let closed = Input::FrameworkClosed { conn };
-        self.read(request.into_inner(), (dead, caller), said, closed);
+        self.read(request.into_inner(), (dead, shut_out), said, closed);
         Ok(Response::new(outgoing))
     }
 }
@@ -288,8 +292,14 @@ impl Agent for CoreService {
         let (outbox, outgoing, dead) = outbox(Bound::PEER);
         let opened = Event::Agent(conn, outbox);
         self.events.send(opened).await.map_err(|_| stopping())?;
-        let caller = Call::of(&request).caller.clone();
-        let certificate = caller.name().map(ToOwned::to_owned);
+        let call = Call::of(&request);
+        let certificate = call.caller.name().map(ToOwned::to_owned);
+        // An agent without a certificate stays for as long as anonymous callers may run tasks.
+        let is_admitted = |now: &Caller| match now.kind() {
+            Some(Kind::Agent) => Ok(()),
+            _ => now.may(Right::Run, Object::Something),
+        };
+        let shut_out = async move { call.until(is_admitted).await };
         let said = move |mut message: allot::AgentMessage| {
             if let Some(Said::Register(register)) = &mut message.message {
                 register.agent.certificate.clone_from(&certificate);
@@ -297,7 +307,7 @@ impl Agent for CoreService {
             Input::AgentMessage { conn, message }
         };
         let closed = Input::AgentClosed { conn };
-        self.read(request.into_inner(), (dead, caller), said, closed);
+        self.read(request.into_inner(), (dead, shut_out), said, closed);
         // An agent registers at once: with its answer the headers are one packet, not two.
         let _ = tokio::time::timeout(FIRST_WORD, outgoing.begun()).await;
         let mut response = Response::new(outgoing);

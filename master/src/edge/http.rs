@@ -5,6 +5,7 @@
 
 use allotment_proto::VERSION;
 use allotment_proto::allot::RoleView;
+use allotment_proto::allot::secrets_server::SecretsServer;
 use allotment_security::{Object, Right};
 use axum::extract::{Request as HttpRequest, State};
 use axum::middleware::Next;
@@ -18,7 +19,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use serde_json::json;
 
-use super::access::AccessService;
+use super::access::{AccessService, sign_in};
 use super::grpc::CoreService;
 use super::masters::MastersService;
 use super::{Visitor, role_metrics};
@@ -29,8 +30,10 @@ pub(super) fn router(
     masters: MastersService,
     access: AccessService,
 ) -> Router {
-    let grpc = service.clone().routes(masters).add_service(access.server());
-    let grpc = grpc.into_axum_router();
+    let grpc = service.clone().routes(masters);
+    let grpc = grpc.add_service(SecretsServer::new(access.clone()));
+    let grpc = grpc.add_service(access.clone().server());
+    let grpc = grpc.into_axum_router().merge(sign_in::router(access));
     let pages = Router::new()
         .route("/metrics", get(metrics))
         .route(

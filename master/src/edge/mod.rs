@@ -295,6 +295,7 @@ pub async fn start_with_page(
         keys: Keys {
             cluster: credentials.cluster_id.clone(),
             secret: secret.clone(),
+            made: Arc::new((config.data_dir.clone(), tokio::sync::OnceCell::new())),
         },
         view: handle.view.clone(),
     };

@@ -38,6 +38,7 @@ pub struct Visitor {
     pub caller: Caller,
     peer: Option<Peer>,
     authorization: Option<String>,
+    has_session: bool,
 }
 
 impl std::fmt::Debug for Visitor {
@@ -54,6 +55,7 @@ impl<S: Sync> FromRequestParts<S> for Visitor {
         let said = parts.headers.get(header::AUTHORIZATION);
         Ok(Self {
             caller: call.ok_or(StatusCode::UNAUTHORIZED)?.caller.clone(),
+            has_session: super::access::sign_in::has_cookie(&parts.headers),
             peer: parts.extensions.get().cloned(),
             authorization: said.and_then(|said| Some(said.to_str().ok()?.to_owned())),
         })
@@ -61,6 +63,11 @@ impl<S: Sync> FromRequestParts<S> for Visitor {
 }
 
 impl Visitor {
+    /// Whether the visitor signed in with a session, which they can end.
+    pub const fn has_session(&self) -> bool {
+        self.has_session
+    }
+
     /// A call for [`Mount::operator`] as if he had sent it: with his rights, and in the audit log.
     pub fn asks<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use allotment_proto::allot::operator_server::Operator;
 use allotment_proto::{allot, mesos};
+use allotment_security::teams::{TaskScope, app_of_task};
 use allotment_security::{Object, Right};
 use allotment_types::AgentId;
-use futures_util::{StreamExt as _, stream};
+use futures_util::StreamExt as _;
 use tonic::{Request as Wire, Response, Status};
 
-use super::access::gate::Call;
-use super::access::streams::shut_out;
+use super::access::gate::{Call, denied};
 use super::driver::Event;
 use super::grpc::{BoxStream, CoreService, mismatch, stopping};
 use super::outbox::{Bound, outbox};
@@ -22,6 +22,11 @@ use crate::core::{Reply, Request};
 /// Whether somebody may see what is of these roles.
 fn sees<'a>(call: &Call, mut roles: impl Iterator<Item = &'a String>) -> bool {
     roles.any(|role| call.caller.can(Right::View, Object::Role(role)))
+}
+
+fn sees_task(call: &Call, task: &allot::TaskView) -> bool {
+    let owner = task.owner.as_deref();
+    (call.caller).can_access_task(Right::View, &task.id, &task.role, owner)
 }
 
 /// The role above: whoever operates that one decides on the shares below it.
@@ -60,8 +65,8 @@ impl CoreService {
 
     /// Needs a right in the role of each task that is meant.
     async fn may_kill(&self, call: &Call, kill: &allot::KillTaskRequest) -> Result<(), Status> {
+        call.about(format!("task {}", kill.task_id));
         if call.caller.can(Right::Run, Object::Cluster) {
-            call.about(format!("task {}", kill.task_id));
             return Ok(());
         }
         let asked = allot::ListTasksRequest {
@@ -69,8 +74,21 @@ impl CoreService {
             task_id: Some(kill.task_id.clone()),
             ..allot::ListTasksRequest::default()
         };
-        for task in self.tasks(asked).await? {
-            call.may(Right::Run, Object::Role(&task.role))?;
+        let tasks = self.tasks(asked).await?;
+        if tasks.is_empty() {
+            return Err(Status::not_found(format!(
+                "there is no live task {:.200}; see `allot task list`",
+                kill.task_id
+            )));
+        }
+        for task in tasks {
+            let app = app_of_task(&task.id);
+            let scope = TaskScope {
+                role: Some(&task.role),
+                app: app.as_deref(),
+                owner: task.owner.as_deref(),
+            };
+            call.caller.may_access(Right::Run, scope).map_err(denied)?;
         }
         Ok(())
     }
@@ -94,9 +112,7 @@ impl CoreService {
             }
             "task" => {
                 let tasks = self.tasks(asked).await?;
-                tasks
-                    .iter()
-                    .any(|task| sees(call, std::iter::once(&task.role)))
+                tasks.iter().any(|task| sees_task(call, task))
             }
             _ => false,
         };
@@ -156,7 +172,7 @@ impl Operator for CoreService {
     ) -> Result<Response<allot::ListTasksResponse>, Status> {
         let call = Call::of(&request);
         let mut tasks = self.tasks(request.into_inner()).await?;
-        tasks.retain(|task| sees(&call, std::iter::once(&task.role)));
+        tasks.retain(|task| sees_task(&call, task));
         Ok(Response::new(allot::ListTasksResponse { tasks }))
     }
 
@@ -210,14 +226,28 @@ impl Operator for CoreService {
         let call = Call::of(&request);
         let request = request.into_inner();
         let id = &request.framework_id;
+        call.about(format!("framework {id}"));
         if !call.caller.can(Right::Run, Object::Cluster) {
-            let all = self.frameworks().await?;
-            let found = all.iter().find(|f| f.id == *id || f.name == *id);
-            for role in found.into_iter().flat_map(|framework| &framework.roles) {
-                call.may(Right::Run, Object::Role(role))?;
+            let mut meant = self.frameworks().await?;
+            meant.retain(|f| f.id == *id || f.name == *id);
+            if meant.is_empty() {
+                return Err(Status::not_found(format!(
+                    "there is no framework with the full id or name {id:.200}; see `allot framework list`"
+                )));
+            }
+            for framework in meant {
+                let is_own = framework.principal.as_deref() == call.caller.name();
+                let mut roles = framework.roles.iter();
+                let shares_all = roles.all(|role| call.caller.can(Right::Run, Object::Role(role)));
+                if !is_own && (!shares_all || framework.roles.is_empty()) {
+                    return Err(Status::permission_denied(format!(
+                        "{} lacks the right run in the roles of framework {}; ask its owner or an \
+                         operator",
+                        call.caller, framework.name
+                    )));
+                }
             }
         }
-        call.about(format!("framework {id}"));
         self.ask(Request::RemoveFramework(request)).await?;
         Ok(Response::new(allot::RemoveFrameworkResponse {}))
     }
@@ -357,20 +387,7 @@ impl Operator for CoreService {
         let (outbox, outgoing, _) = outbox(Bound::WATCHER);
         let watch = Event::Watch(request.into_inner(), outbox);
         self.events.send(watch).await.map_err(|_| stopping())?;
-        let needs = Some((Right::View, Object::Cluster));
-        let shut_out = shut_out(call.caller.clone(), self.table.clone(), needs);
-        let refused = async move {
-            shut_out.await;
-            let status = call.may(Right::View, Object::Cluster).err();
-            let gone =
-                || Status::permission_denied(format!("{} may not see this any more", call.caller));
-            Some(Err(status.unwrap_or_else(gone)))
-        };
-        let events = outgoing.map(|event| Some(event.map(Arc::unwrap_or_clone)));
-        let ended = events.chain(stream::once(async { None }));
-        let all = stream::select(ended, stream::once(refused));
-        // The end of either is the end.
-        let all = all.take_while(|event| std::future::ready(event.is_some()));
-        Ok(Response::new(Box::pin(all.filter_map(std::future::ready))))
+        let events = outgoing.map(|event| event.map(Arc::unwrap_or_clone));
+        Ok(Response::new(Box::pin(events)))
     }
 }

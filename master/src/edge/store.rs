@@ -9,6 +9,7 @@ use std::sync::Arc;
 use allotment_proto::allot;
 use allotment_proto::allot::store_server::Store;
 use allotment_proto::allot::store_watch_event::Event as Told;
+use allotment_security::{Kind, Object, Right};
 use futures_util::StreamExt as _;
 use tonic::{Request as Wire, Response, Status};
 
@@ -16,7 +17,7 @@ use super::access::gate::{Call, denied};
 use super::driver::{Answer, Event};
 use super::grpc::{BoxStream, CoreService, mismatch, refused, stopping};
 use super::outbox::{Bound, Outbox, outbox};
-use crate::access::{Access, NAMESPACE};
+use crate::access::{Access, NAMESPACE, SECRETS_NAMESPACE};
 use crate::core::registry::{StoreRecord, StoredEntry};
 use crate::core::{Reply, Request};
 
@@ -160,10 +161,17 @@ fn told(news: StoreNews) -> BoxStream<allot::StoreWatchEvent> {
 }
 
 impl CoreService {
-    /// Whether a namespace is the caller's. One that nobody has written to yet is his who does so
-    /// first, and shows nothing to whoever reads it.
+    /// Whether a namespace is the caller's. One without an owner goes to the first caller who writes
+    /// to it, or who reads it without cluster-wide `run`: a watch must not outlive another's claim.
     async fn owns(&self, call: &Call, namespace: &str, writes: bool) -> Result<(), Status> {
-        if namespace == NAMESPACE || namespace == crate::core::accounting::NAMESPACE {
+        call.about(format!("namespace {namespace}"));
+        if [
+            NAMESPACE,
+            SECRETS_NAMESPACE,
+            crate::core::accounting::NAMESPACE,
+        ]
+        .contains(&namespace)
+        {
             return Err(Status::permission_denied(format!(
                 "{namespace} is the masters' own; choose another namespace"
             )));
@@ -172,7 +180,8 @@ impl CoreService {
             return Ok(());
         }
         let access = |table: &Access| table.owns(&call.caller, namespace).map_err(denied);
-        if access(&self.table.borrow().access)? || !writes {
+        let only_reads = !writes && call.caller.can(Right::Run, Object::Cluster);
+        if access(&self.table.borrow().access)? || only_reads {
             return Ok(());
         }
         let own = |table: &mut Access| {
@@ -194,6 +203,10 @@ impl Store for CoreService {
     ) -> Result<Response<allot::StoreCommitResponse>, Status> {
         let call = Call::of(&request);
         let request = request.into_inner();
+        // Service accounts renew their leases all the time.
+        if call.caller.kind() == Some(Kind::User) {
+            call.audit();
+        }
         self.owns(&call, &request.namespace, true).await?;
         match self.ask(Request::StoreCommit(request)).await? {
             Reply::Committed(version) => Ok(Response::new(allot::StoreCommitResponse { version })),

@@ -24,6 +24,7 @@ use crate::model::{self, attention};
 pub(super) async fn overview(Visit { page, visitor }: Visit) -> Answer {
     let mut shown = model::overview::overview(&*page.summary().await?, &visitor.caller);
     shown["masters"] = json!(page.master.masters());
+    shown["has_session"] = json!(visitor.has_session());
     shown["allocator"] = json!(page.settings.allocator);
     shown["allocators"] = Modules::default().names().collect();
     Ok(Json(shown))
@@ -93,8 +94,9 @@ pub(super) async fn tasks(Visit { page, visitor }: Visit, Query(filter): Query<F
 pub(super) async fn task(visit: Visit, Query(named): Query<TaskName>) -> Answer {
     let task = visit.task(&named).await?;
     let mut shown = model::tasks::detail(&task);
-    let role = Object::Role(&task.view.role);
-    shown["may_run"] = json!(visit.visitor.caller.can(Right::Run, role));
+    let (view, caller) = (&task.view, &visit.visitor.caller);
+    let may_run = caller.can_access_task(Right::Run, &view.id, &view.role, view.owner.as_deref());
+    shown["may_run"] = json!(may_run);
     Ok(Json(shown))
 }
 

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use allotment_master::core::rows::{AgentRow, Run, Summary, Survey, Surveyed, TaskDetail, TaskRow};
 use allotment_proto::allot::ClusterEvent;
-use allotment_security::{Caller, Object, Right};
+use allotment_security::teams::{TaskScope, app_of_task};
+use allotment_security::{Caller, Right};
 use allotment_types::{FrameworkId, TaskId};
 use serde::Deserialize;
 use serde_json::Value;
@@ -162,9 +163,13 @@ impl Visit {
         else {
             return Err(mismatch());
         };
-        self.visitor
-            .caller
-            .may(Right::View, Object::Role(&task.view.role))?;
+        let app = app_of_task(&task.view.id);
+        let scope = TaskScope {
+            role: Some(&task.view.role),
+            app: app.as_deref(),
+            owner: task.view.owner.as_deref(),
+        };
+        self.visitor.caller.may_access(Right::View, scope)?;
         Ok(task)
     }
 }

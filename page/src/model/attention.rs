@@ -188,7 +188,7 @@ pub(crate) fn of_cluster(
         tasks::has_failed(task.state)
             && summary.now.since(task.run.changed_at) < LATELY
             && !EXPLAINING.contains(&&*task.framework_name)
-            && sees(caller, task.run.role.as_str())
+            && super::sees_task(caller, task)
     });
     let mut all: Vec<Concern> = recovering.into_iter().collect();
     all.extend(agents.iter().filter_map(of_agent));

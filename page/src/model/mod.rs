@@ -19,12 +19,19 @@ pub(crate) mod terminal;
 mod tests;
 pub(crate) mod words;
 
+use allotment_master::core::rows::TaskRow;
 use allotment_proto::allot::ScalarView;
 use allotment_security::{Caller, Object, Right};
 
 /// Whether somebody may see what is of this role.
 pub(crate) fn sees(caller: &Caller, role: &str) -> bool {
     caller.can(Right::View, Object::Role(role))
+}
+
+/// Whether the caller may see a task.
+pub(crate) fn sees_task(caller: &Caller, task: &TaskRow) -> bool {
+    let (id, role) = (task.id.as_str(), task.run.role.as_str());
+    caller.can_access_task(Right::View, id, role, task.owner.as_deref())
 }
 
 /// How much there is of a resource, however it is reserved.

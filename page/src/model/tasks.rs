@@ -9,7 +9,6 @@ use allotment_security::Caller;
 use serde_json::{Value, json};
 
 use super::listing::{Filter, passes};
-use super::sees;
 use super::words::sentence;
 
 /// `running` for `TASK_RUNNING` and `task-running`.
@@ -38,7 +37,7 @@ pub(crate) fn list(lists: [&[TaskRow]; 2], caller: &Caller, filter: &Filter) -> 
             && passes(&filter.framework, task.run.framework.as_str())
             && passes(&filter.role, role)
             && in_state(task.state)
-            && sees(caller, role)
+            && super::sees_task(caller, task)
             && filter.text.are_in(&[
                 task.id.as_str(),
                 &task.name,

@@ -59,6 +59,7 @@ fn task(number: u64, role: &str, state: TaskState) -> TaskRow {
         state,
         message: None,
         run: run(role, number),
+        owner: None,
     }
 }
 

@@ -68,6 +68,7 @@ function drawFrame(trouble) {
     ),
     h("form", { role: "search", onsubmit: find }, h("input", box)),
     known?.visitor,
+    !!known?.has_session && h("a", { href: "logout" }, "Sign out"),
     state(trouble ? "offline" : "live"),
   ]);
   const masters = known && known.masters.length > 1 ? known.masters : [];

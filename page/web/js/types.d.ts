@@ -30,6 +30,7 @@ type Resource = { name: string; total: number; allocated: number; offered: numbe
 type Cluster = {
   now: number;
   visitor: string | null;
+  has_session: boolean;
   agents: number;
   answering: number;
   tasks: number;

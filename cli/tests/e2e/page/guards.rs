@@ -76,7 +76,9 @@ fn on_a_secured_cluster_each_visitor_has_his_own_rights_also_behind_the_master()
     });
     assert_eq!(read(&bob, "apps", &[])["matched"], 2);
     assert_eq!(read(&alice, "apps", &[])["matched"], 1);
-    assert_eq!(read(&alice, "tasks", &[])["matched"], 0);
+    eventually("alice sees the task of her own app alone", || {
+        (read(&alice, "tasks", &[])["matched"] == 1).then_some(())
+    });
     assert_eq!(ask(&bob, &format!("usage?{task}"), &[]).0, 200);
     let tail = format!("tail?{task}&path=stdout");
     eventually("carol reads the output", || {

@@ -13,6 +13,7 @@
 
 pub(crate) mod driver;
 mod graphs;
+mod groups;
 mod http;
 pub(crate) mod kept;
 mod left;

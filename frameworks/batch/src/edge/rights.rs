@@ -14,6 +14,7 @@ use allotment_proto::allot::{JobSelection, JobUser, JobView, SubmitJobsRequest};
 use tonic::{Request, Status};
 
 use crate::core::Refusal;
+use crate::core::job::JobKey;
 use crate::owner;
 
 /// The metadata in which a command names the Unix user who calls it.
@@ -71,6 +72,27 @@ pub(crate) async fn asker<T>(request: &Request<T>, rules: &Arc<Rules>) -> Result
     })
 }
 
+/// Names the object of a request for the audit log.
+pub(crate) fn about<T>(request: &Request<T>, object: impl FnOnce(&T) -> String) {
+    if let Some(door) = request.extensions().get::<Door>() {
+        door.about(object(request.get_ref()));
+    }
+}
+
+/// `job 3, 4.1`, for [`about`].
+pub(crate) fn selected(selection: &JobSelection) -> String {
+    if selection.all() {
+        return "all jobs".to_owned();
+    }
+    let clusters = selection.clusters.iter().map(ToString::to_string);
+    let jobs = selection
+        .jobs
+        .iter()
+        .map(|job| JobKey::from(job).to_string());
+    let names: Vec<String> = clusters.chain(jobs).take(100).collect();
+    format!("job {}", names.join(", "))
+}
+
 impl Asker {
     pub(crate) fn may(&self, right: Right) -> Result<(), Status> {
         if self.rules.as_owners {
@@ -90,8 +112,31 @@ impl Asker {
                 return Ok(());
             }
         }
-        let may = self.caller.may(right, Object::Role(&self.rules.role));
+        if self.caller.can(right, Object::Role(&self.rules.role)) {
+            return Ok(());
+        }
+        if right == Right::Operate && self.caller.name().is_some() {
+            return Err(Status::permission_denied(format!(
+                "{} lacks the right operate:{}, which is meant for operators; you can act on your \
+                 own jobs only",
+                self.caller, self.rules.role
+            )));
+        }
+        let narrowest = match self.rules.as_owners && right != Right::Operate {
+            true => Object::App(&self.rules.path),
+            false => Object::Role(&self.rules.role),
+        };
+        let may = self.caller.may(right, narrowest);
         may.map_err(|why| denied(&self.caller, &why))
+    }
+
+    /// The roles that the caller's jobs must run in, if any of them is a team's. Empty if the
+    /// caller may also use the queue's own role.
+    pub(crate) fn confined_to(&self) -> Vec<String> {
+        if self.caller.can(Right::Run, Object::Role(&self.rules.role)) {
+            return Vec::new();
+        }
+        self.caller.roles().map(ToOwned::to_owned).collect()
     }
 
     /// Whether the caller may charge jobs to a team's role.
@@ -102,7 +147,7 @@ impl Asker {
     }
 
     /// What he has proved to be called, or in the clear what he says.
-    fn name(&self) -> Option<&str> {
+    pub(crate) fn name(&self) -> Option<&str> {
         if self.caller.is_limited() {
             self.caller.name()
         } else {
@@ -145,10 +190,24 @@ impl Asker {
                 "the account of {owner:?} cannot be looked up: {error}"
             ))
         })?;
-        let may = self
-            .caller
-            .may_run_as(user.as_ref().map_or(&self.rules.user, |user| &user.name));
-        may.map_err(|why| denied(&self.caller, &why))?;
+        if let Some(user) = &user {
+            let may = self.caller.may_run_as(&user.name);
+            may.map_err(|why| denied(&self.caller, &why))?;
+        } else if self.caller.may_run_as(&self.rules.user).is_err() {
+            // The queue's user can read the queue and its credentials, so no grant is advised.
+            return Err(Status::permission_denied(if self.rules.as_owners {
+                format!(
+                    "{owner} has no Unix account on the queue's machine; ask an administrator to \
+                     create it there and on the agents"
+                )
+            } else {
+                format!(
+                    "this queue accesses all job files as its own Unix user, {}, which {} may not \
+                     use; ask an administrator to run it as root with --multi-user",
+                    self.rules.user, self.caller
+                )
+            }));
+        }
         Ok(user)
     }
 
@@ -282,7 +341,7 @@ mod tests {
         asker("run:data as:condor").submits(&mut request).unwrap();
         assert_eq!(request.clusters[0].owner, "alice");
         let missing = asker("run:data").submits(&mut request).unwrap_err();
-        assert!(missing.message().contains("as:condor"), "{missing}");
+        assert!(missing.message().contains("--multi-user"), "{missing}");
         assert!(asker("view as:condor").submits(&mut request).is_err());
         let mut request = submission();
         asker("operate as:condor").submits(&mut request).unwrap();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use allotment_framework_sdk::sandbox::{SandboxesError, Window};
-use allotment_framework_sdk::security::Right;
+use allotment_framework_sdk::security::{Door, Right};
 use allotment_proto::allot;
 use allotment_proto::allot::JobSelection;
 use allotment_proto::allot::batch_server::{Batch, BatchServer};
@@ -171,6 +171,7 @@ impl Server {
         action: Action,
         request: Request<allot::JobActionRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
+        rights::about(&request, |asked| rights::selected(&asked.selection));
         let asker = self.asker(&request).await?;
         asker.may(Right::Run)?;
         let mut request = request.into_inner();
@@ -235,30 +236,11 @@ impl Batch for Server {
         &self,
         request: Request<allot::SubmitJobsRequest>,
     ) -> Result<Response<allot::SubmitJobsResponse>, Status> {
+        let door = request.extensions().get::<Door>().cloned();
         let asker = self.asker(&request).await?;
+        asker.may(Right::Run)?;
         let mut request = request.into_inner();
-        let specs = request.clusters.iter().flat_map(|cluster| {
-            cluster
-                .procs
-                .iter()
-                .filter_map(|run| run.changes.as_ref())
-                .chain([&cluster.template])
-        });
-        let groups: std::collections::BTreeSet<String> = specs
-            .filter_map(|spec| spec.accounting_group.clone())
-            .collect();
-        if !groups.is_empty() {
-            let teams = self.inspect(move |core| {
-                groups
-                    .iter()
-                    .filter_map(|group| core.team_of(group))
-                    .collect::<Vec<_>>()
-            });
-            teams
-                .await?
-                .iter()
-                .try_for_each(|role| asker.runs_in(role.as_str()))?;
-        }
+        self.settle_groups(&asker, &mut request).await?;
         let request = blocking(move || {
             asker.submits(&mut request)?;
             let checked = request.clusters.iter().try_for_each(places::check);
@@ -269,6 +251,11 @@ impl Batch for Server {
         .await?;
         match self.ask(QueueRequest::Submit(request)).await? {
             Answer::Submitted(clusters) => {
+                let submitted = JobSelection {
+                    clusters: clusters.iter().map(|new| new.cluster).collect(),
+                    ..JobSelection::default()
+                };
+                door.inspect(|door| door.about(rights::selected(&submitted)));
                 Ok(Response::new(allot::SubmitJobsResponse { clusters }))
             }
             _ => Err(Status::internal("the queue gave the wrong answer")),
@@ -450,6 +437,7 @@ impl Batch for Server {
         &self,
         request: Request<allot::EditJobsRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
+        rights::about(&request, |asked| rights::selected(&asked.selection));
         let asker = self.asker(&request).await?;
         let request = request.into_inner();
         let selection = self.own(&asker, request.selection).await?;
@@ -470,6 +458,7 @@ impl Batch for Server {
         &self,
         request: Request<allot::SetAccountRequest>,
     ) -> Result<Response<allot::SetAccountResponse>, Status> {
+        rights::about(&request, |asked| format!("account {}", asked.name));
         self.asker(&request).await?.may(Right::Operate)?;
         let request = QueueRequest::SetAccount(request.into_inner());
         self.ask(request).await?;
@@ -482,6 +471,9 @@ impl Batch for Server {
         &self,
         request: Request<allot::ReadJobLogRequest>,
     ) -> Result<Response<Self::ReadJobLogStream>, Status> {
+        rights::about(&request, |asked| {
+            format!("job {}", JobKey::from(&asked.job))
+        });
         let asker = self.asker(&request).await?;
         let request = request.into_inner();
         let key = JobKey::from(&request.job);
@@ -541,6 +533,7 @@ impl Batch for Server {
         &self,
         request: Request<allot::SpoolFilesRequest>,
     ) -> Result<Response<allot::SpoolFilesResponse>, Status> {
+        rights::about(&request, |asked| format!("spool {}", asked.spool));
         let asker = self.asker(&request).await?;
         asker.may(Right::Run)?;
         let (request, root) = (request.into_inner(), self.kept.clone());
@@ -555,6 +548,9 @@ impl Batch for Server {
         &self,
         request: Request<allot::ShowJobRequest>,
     ) -> Result<Response<Self::FetchOutputStream>, Status> {
+        rights::about(&request, |asked| {
+            format!("job {}", JobKey::from(&asked.job))
+        });
         let asker = self.asker(&request).await?;
         asker.may(Right::Run)?;
         let key = JobKey::from(&request.into_inner().job);
@@ -568,7 +564,11 @@ impl Batch for Server {
         let asker = self.asker(&request).await?;
         let mut request = request.into_inner();
         if let Some(own) = asker.changes()? {
-            request.dag.owner = own;
+            request.dag.owner.clone_from(&own);
+            let (_, others) = self.inspect(move |core| core.clusters_of(&own)).await?;
+            if others.binary_search(&request.dag.cluster).is_ok() {
+                asker.may(Right::Operate)?;
+            }
         }
         self.graphs
             .lock()

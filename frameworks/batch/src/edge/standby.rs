@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::security::{
-    ASKED_BY, Credentials, Guard, Kind, Object, Peer, Pool, Right,
+    ASKED_BY, Credentials, Door, Guard, Kind, Object, Peer, Pool, Right,
 };
 use allotment_proto::MESSAGE_LEN_MAX;
 use axum::body::Body;
@@ -159,10 +159,9 @@ impl Proxy {
         let mut unreached = None;
         loop {
             match self.settled(known).await {
-                Stage::Serving(mut router) => {
+                Stage::Serving(router) => {
                     let request = Request::from_parts(parts, Body::from(body));
-                    let Ok(response) = router.call(request).await;
-                    return Ok(response);
+                    return Ok(serve(router, request).await);
                 }
                 Stage::Standby(leader) if unreached.as_ref() != Some(&leader) => {
                     let answer = self.forward(&leader, parts.clone(), body.clone()).await;
@@ -199,6 +198,38 @@ enum Unanswered {
     Refused(String),
 }
 
+/// The calls that go to the audit log even if they are allowed.
+const CHANGES: [&str; 8] = [
+    "Batch/SubmitJobs",
+    "Batch/RemoveJobs",
+    "Batch/HoldJobs",
+    "Batch/ReleaseJobs",
+    "Batch/VacateJobs",
+    "Batch/EditJobs",
+    "Batch/SetAccount",
+    "Batch/SpoolFiles",
+];
+
+/// Handles a request in this process, and audits it.
+async fn serve(mut router: axum::Router, request: axum::extract::Request) -> Response {
+    let door = request.extensions().get::<Door>().cloned();
+    // The path of an input file is its secret.
+    let call = request
+        .uri()
+        .path()
+        .strip_prefix("/allot.v1.")
+        .unwrap_or("/spool");
+    let call = call.to_owned();
+    let Ok(response) = router.call(request).await;
+    match door {
+        Some(door) => {
+            door.finish(&call, CHANGES.contains(&&*call), response)
+                .await
+        }
+        None => response,
+    }
+}
+
 async fn answer(
     State(proxy): State<Proxy>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -218,7 +249,8 @@ async fn answer(
     if request.uri().path() == "/metrics"
         && let Err(status) = door.may_in(Right::View, Object::Something).await
     {
-        return (StatusCode::UNAUTHORIZED, format!("{}\n", status.message())).into_response();
+        let denied = (StatusCode::UNAUTHORIZED, format!("{}\n", status.message()));
+        return door.finish("/metrics", false, denied.into_response()).await;
     }
     request.headers_mut().remove(ASKED_BY);
     if let Some(caller) = door.asked_by() {
@@ -227,9 +259,8 @@ async fn answer(
     request.extensions_mut().insert(door);
     // Most are for this process, and stream through.
     let stage = proxy.stage.borrow().clone();
-    if let Stage::Serving(mut router) = stage {
-        let Ok(response) = router.call(request).await;
-        return response;
+    if let Stage::Serving(router) = stage {
+        return serve(router, request).await;
     }
     let kind = request.headers().get(header::CONTENT_TYPE);
     let grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));

@@ -9,15 +9,16 @@ use super::answer::{Answer, Warning};
 use super::app::App;
 use super::change::Target;
 use super::id::AppId;
-use super::{Core, group, secret};
+use super::{Core, group};
 
 impl Core {
     /// Refuses what could not run here, and settles the role of the rest.
     pub(super) fn admit(&self, app: &mut App, enforces_role: bool) -> Result<(), Answer> {
         let present = self.apps.get(&app.id).map(|state| &*state.spec);
         self.check_kind(&app.id, app.kind())?;
-        self.settle_role(app, present, enforces_role)?;
-        self.check_secrets(app)?;
+        let is_enforced = enforces_role || self.is_held_to_group_role(app);
+        self.settle_role(app, present, is_enforced)?;
+        self.authorize(app, present)?;
         if let Some(text) = app
             .labels
             .get(PRIORITY)
@@ -72,22 +73,6 @@ impl Core {
             "/container/volumes"
         };
         Err(Answer::invalid(at, sentence))
-    }
-
-    /// Refuses an app whose secrets nobody could read.
-    fn check_secrets(&self, app: &App) -> Result<(), Answer> {
-        let used = match &app.pod {
-            Some(pod) => pod.secrets(&app.env).into_iter().next(),
-            None => secret::used(app.container.as_ref(), &app.env).next(),
-        };
-        match used {
-            Some((at, _)) if !self.settings.has_secrets => Err(Answer::invalid(
-                &at,
-                "this services process has no secrets; start it with --secrets-dir FOLDER, which \
-                 holds a file for each",
-            )),
-            _ => Ok(()),
-        }
     }
 
     /// Refuses changes that are right one by one: an app below another, two users of one volume.

@@ -66,6 +66,10 @@ pub struct App {
     pub gpus: u32,
     /// How to tell whether an instance does its work.
     pub health_checks: Vec<HealthCheck>,
+    /// Its team's Unix account, if whoever defined it may not use the one that it would otherwise
+    /// have on the host. Not part of the API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_user: Option<String>,
     /// What the image's tag meant when it was asked, so that all instances run the same. Never
     /// shown: it is not Marathon's.
     #[serde(default, skip_serializing_if = "Option::is_none")]

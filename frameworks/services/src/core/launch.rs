@@ -7,6 +7,7 @@ use allotment_types::{ExecutorId, Name, Resources, TaskId};
 
 use super::amounts::Limits;
 use super::app::App;
+use super::authorize;
 use super::check::{Check, quoted};
 use super::instance::Instance;
 use super::place::{self, Room};
@@ -24,12 +25,22 @@ pub(super) fn executor_of(app: &App, task: &TaskId) -> Option<ExecutorId> {
 
 impl Room {
     /// Launches an instance here, with its persistent `volumes`.
-    pub(super) fn launch(&mut self, instance: &Instance, volumes: &Resources, enforces_role: bool) {
+    pub(super) fn launch(
+        &mut self,
+        instance: &Instance,
+        volumes: &Resources,
+        enforces_role: bool,
+        is_secured: bool,
+    ) {
         let (app, Some(launched)) = (&*instance.app, &instance.task) else {
             return;
         };
         let enforced = if enforces_role { "TRUE" } else { "FALSE" };
-        let finish = |room: &mut Self, task: &mut Task| {
+        let host_users = authorize::host_users(app, enforces_role && is_secured);
+        let finish = |room: &mut Self, task: &mut Task, at: usize| {
+            if let Some(Some(account)) = host_users.get(at) {
+                room.extras.task(&task.id).host_user = Some(account.clone());
+            }
             let name = "MARATHON_APP_ENFORCE_GROUP_ROLE".to_owned();
             task.env.entry(name).or_insert_with(|| enforced.to_owned());
             // An app's labels must not charge its usage to another user.
@@ -40,7 +51,7 @@ impl Room {
         if let Some((mut executor, mut tasks)) = pod::group(instance, &mut self.extras) {
             for (at, task) in tasks.iter_mut().enumerate() {
                 policy(instance, at == 0).write(&mut task.labels);
-                finish(self, task);
+                finish(self, task, at);
             }
             executor.resources = self.take(app, &executor.resources).plus(volumes);
             self.groups.push(Operation::LaunchGroup { executor, tasks });
@@ -66,10 +77,12 @@ impl Room {
         let executors = executors.map_or(Resources::EMPTY, |amounts| amounts.resources());
         task.resources.subtract(&executors);
         policy(instance, true).write(&mut task.labels);
-        finish(self, &mut task);
+        finish(self, &mut task, 0);
         task.resources.add(volumes);
         if let Some(id) = executor {
-            self.extras.executor(&id).user.clone_from(&app.user);
+            let extras = self.extras.executor(&id);
+            extras.user.clone_from(&app.user);
+            extras.host_user = host_users.into_iter().next().flatten();
             hand_over(app, &mut task, id, self.take(app, &executors));
         }
         self.tasks.push(task);

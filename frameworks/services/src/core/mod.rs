@@ -26,6 +26,7 @@ mod admit;
 pub mod amounts;
 pub mod answer;
 pub mod app;
+mod authorize;
 pub mod backoff;
 mod change;
 pub mod check;
@@ -122,8 +123,10 @@ pub struct Settings {
     pub deployments_max: usize,
     /// How long before an agent's planned absence it is left.
     pub leave_ahead: Duration,
-    /// Whether apps may use secrets: there is a folder of them.
-    pub has_secrets: bool,
+    /// The Unix user of tasks that name none.
+    pub user: String,
+    /// Whether callers are authenticated.
+    pub is_secured: bool,
     /// Whether registries can be asked what tags mean.
     pub asks_tags: bool,
 }
@@ -141,7 +144,8 @@ impl From<&crate::Config> for Settings {
             reconcile_interval: config.reconcile_interval,
             deployments_max: config.deployments_max,
             leave_ahead: config.leave_ahead,
-            has_secrets: config.secrets_dir.is_some(),
+            user: config.user.clone(),
+            is_secured: config.credentials.are_there(),
             asks_tags: false,
         }
     }
@@ -357,6 +361,8 @@ pub struct Core {
     deployments: BTreeMap<u64, Deployment>,
     /// A change is only asked about; and whether more than its steps is.
     rehearses: Option<bool>,
+    /// Who sent the request that is being handled, on a secured cluster.
+    caller: Option<allotment_framework_sdk::security::Caller>,
     /// Apps that wait for others to be deployed, each as it is until then; `None`: not at all.
     held: BTreeMap<AppId, Option<Arc<App>>>,
     next_deployment: u64,
@@ -412,6 +418,7 @@ impl Core {
             groups: BTreeMap::new(),
             deployments: BTreeMap::new(),
             rehearses: None,
+            caller: None,
             held: BTreeMap::new(),
             next_deployment: 0,
             last_version: Version::default(),

@@ -276,7 +276,7 @@ impl Core {
 
     fn launch(&mut self, now: Timestamp, spec: &Arc<App>, id: &InstanceId, room: &mut Room) {
         let volumes = self.take_home(spec, id, room);
-        let enforces_role = self.enforces_role(&spec.id);
+        let (enforces_role, is_secured) = (self.enforces_role(&spec.id), self.settings.is_secured);
         let ports = place::choose_ports(
             spec,
             &place::accepted(spec, &room.left).ports(),
@@ -316,7 +316,7 @@ impl Core {
             health: vec![CheckState::default(); spec.health_checks.len()],
             readiness: vec![CheckState::default(); spec.readiness_checks.len()],
         });
-        room.launch(instance, &volumes, enforces_role);
+        room.launch(instance, &volumes, enforces_role, is_secured);
         self.counters.launched += 1;
         self.demands.on_launch(&room.offer.role);
         self.save_instance(&spec.id, id);

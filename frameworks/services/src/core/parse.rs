@@ -127,7 +127,7 @@ pub fn patched(current: &App, patch: &Map<String, Value>) -> Value {
         Ok(Value::Object(map)) => map,
         _ => Map::new(),
     };
-    for key in ["version", "versionInfo", "imageDigest"] {
+    for key in ["version", "versionInfo", "imageDigest", "hostUser"] {
         whole.remove(key);
     }
     let given = |key: &str| patch.get(key).is_some_and(|v| !v.is_null());
@@ -248,6 +248,7 @@ fn read_app(mut f: Fields<'_>, id: Option<&AppId>, role: &Role, p: &mut Problems
         accepted_resource_roles: read_accepted_roles(&mut f, id.as_ref(), role, p),
         args,
         backoff_factor: read_backoff_factor(&mut f, p),
+        host_user: None,
         check: question::read(&mut f, "check", question::Ports::Counted(n_ports), p),
         backoff_seconds: f.whole("backoffSeconds", (0, SECONDS_MAX), p).unwrap_or(1),
         cmd,

@@ -53,6 +53,7 @@ impl Core {
             | Request::ResetDelay { .. }
             | Request::Group(_)
             | Request::Pod { .. }
+            | Request::By { .. }
             | Request::DryRun { .. } => Ok(Answer::empty(405)),
         };
         answer.unwrap_or_else(|refusal| refusal)

@@ -182,6 +182,13 @@ pub enum Request {
         /// Tell more than its steps.
         changes: bool,
     },
+    /// A change on a secured cluster.
+    By {
+        /// The change.
+        request: Box<Request>,
+        /// Who asks for it.
+        caller: allotment_framework_sdk::security::Caller,
+    },
 }
 
 /// How tasks are killed.
@@ -211,7 +218,7 @@ impl Request {
             | Self::ResetDelay { .. } => true,
             Self::Pod { asked, .. } => asked.is_write(),
             Self::Group(request) => request.is_write(),
-            Self::DryRun { request, .. } => request.is_write(),
+            Self::DryRun { request, .. } | Self::By { request, .. } => request.is_write(),
             Self::ListApps { .. }
             | Self::GroupApps { .. }
             | Self::GetApp { .. }

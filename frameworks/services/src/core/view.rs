@@ -25,6 +25,7 @@ pub(super) fn definition(app: &App) -> Map<String, Value> {
         _ => Map::new(),
     };
     map.remove("imageDigest");
+    map.remove("hostUser");
     if app.has_own_network() {
         map.remove("portDefinitions");
     } else {

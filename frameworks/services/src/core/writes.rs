@@ -57,6 +57,12 @@ impl Core {
                 self.rehearses = None;
                 Ok(answer)
             }
+            Request::By { request, caller } => {
+                self.caller = Some(caller);
+                let answer = self.on_request(now, *request);
+                self.caller = None;
+                Ok(answer)
+            }
             other => Ok(self.on_read(now, other)),
         };
         answer.unwrap_or_else(|refusal| refusal)

@@ -87,7 +87,7 @@ pub(super) fn config(service: &Service) -> Value {
     let settings = &service.settings;
     let (min, max) = settings.service_ports;
     let mut features = vec!["external_volumes", "gpu_resources", "task_killing"];
-    features.extend(settings.has_secrets.then_some("secrets"));
+    features.push("secrets");
     json!({
         "master": settings.master,
         "framework_name": settings.name,

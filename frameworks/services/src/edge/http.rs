@@ -83,6 +83,7 @@ async fn serve(
 ) -> Response<Body> {
     let json_only = accepts_json_only(&headers);
     let door = service.guard.of_headers(Some(&peer), &headers);
+    let (call, is_change) = (format!("{method} {}", uri.path()), !method.is_safe());
     let response = match uri.path().trim_end_matches('/') {
         "/ping" if json_only => to_http(Answer::ok(json!("pong"))),
         "/ping" => text(StatusCode::OK, "text/plain", "pong".to_owned()),
@@ -96,8 +97,8 @@ async fn serve(
             to_http(to_page(&service).await)
         }
         // Whoever asks more has to say who he is.
-        "/metrics" | "/metrics/prometheus" | "/v2/info" | "/v2/leader" | "/config"
-            if let Err(refused) = may_look(&door).await =>
+        _ if is_about_process(uri.path())
+            && let Err(refused) = may_look(&door).await =>
         {
             to_http(refused)
         }
@@ -131,8 +132,15 @@ async fn serve(
     if response.status().as_u16() >= 400 {
         service.metrics.refusals.inc();
     }
-    response
+    if response.extensions().get::<Forwarded>().is_some() {
+        return response;
+    }
+    door.finish(&call, is_change, response).await
 }
+
+/// Marks a response of the leader, which has audited the request.
+#[derive(Debug, Clone)]
+struct Forwarded;
 
 /// Whether somebody takes JSON and nothing else: the form that Marathon's own clients ask for.
 fn accepts_json_only(headers: &HeaderMap) -> bool {
@@ -150,6 +158,18 @@ fn is_strict(headers: &HeaderMap) -> bool {
     let agent = headers.get(header::USER_AGENT);
     agent.is_some_and(|agent| agent.as_bytes().starts_with(b"python-requests/"))
         && accepts_json_only(headers)
+}
+
+/// The routes that each process answers for itself, in every spelling.
+fn is_about_process(path: &str) -> bool {
+    let own = [
+        "metrics",
+        "metrics/prometheus",
+        "v2/info",
+        "v2/leader",
+        "config",
+    ];
+    own.contains(&path.trim_matches('/'))
 }
 
 fn is_browser(headers: &HeaderMap) -> bool {
@@ -214,7 +234,10 @@ async fn dispatch(
                 let asked = (method.clone(), uri, headers.clone());
                 let (here, body) = (&service.address, body.clone());
                 match service.proxy.forward(here, &leader, asked, body).await {
-                    Ok(response) => return Ok(response),
+                    Ok(mut response) => {
+                        response.extensions_mut().insert(Forwarded);
+                        return Ok(response);
+                    }
                     Err(Unanswered::Refused(answer)) => return Err(answer),
                     Err(Unanswered::NotReached(answer)) => {
                         let mut phases = service.phase.clone();
@@ -260,8 +283,15 @@ async fn answer(
         may.map_err(|why| rights::refuse(&caller, &why.to_string()))?;
         return send(service, Message::Abdicate).await;
     }
+    // Before the request is parsed, so that a caller without any permission causes no work.
+    if caller.name().is_none() {
+        may_look(door).await?;
+    }
     let query = uri.query().unwrap_or_default();
     let request = request::read(method.as_str(), uri.path(), query, body)?;
+    if let Some(object) = rights::object(&request) {
+        door.about(object);
+    }
     if let Checked::Ask(of_state) = rights::check(&caller, &request)? {
         let state = ask(service, of_state).await?;
         rights::of_state(&caller, &request, &state)?;
@@ -281,6 +311,12 @@ async fn answer(
         let _ = service.messages.send(Message::Agents(rooms)).await;
     }
     let posted = posted(&request);
+    let request = if caller.is_limited() && request.is_write() {
+        let (request, caller) = (Box::new(request), caller.clone());
+        Request::By { request, caller }
+    } else {
+        request
+    };
     let answer = ask(service, request).await?;
     for mut told in posted.into_iter().filter(|_| answer.status < 300) {
         told.body["clientIp"] = json!(from.ip());

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use allotment_framework_sdk::cluster::Cluster;
 use allotment_framework_sdk::default_role::DefaultRole;
 
-use allotment_framework_sdk::security::{Guard, Incoming, refuse_foreign_pages};
+use allotment_framework_sdk::security::{Guard, Incoming, SecretReader, refuse_foreign_pages};
 use allotment_framework_sdk::{Capability, Store, Terms};
 
 use allotment_images::Tags;
@@ -159,6 +159,7 @@ pub async fn start_with(config: Config, tags: Option<Tags>) -> Result<Running, S
             error!(%error, "HTTP is no longer served");
         }
     });
+    let stored = SecretReader::new(config.credentials.clone(), masters.clone());
     let subscription = allotment_framework_sdk::Config {
         masters,
         name: config.name.clone(),
@@ -188,7 +189,7 @@ pub async fn start_with(config: Config, tags: Option<Tags>) -> Result<Running, S
             store,
             subscription,
             outside: driver::Outside {
-                secrets: secrets::Secrets::new(config.secrets_dir.clone()),
+                secrets: secrets::Secrets::new(Some(stored), config.secrets_dir.clone()),
                 registries,
             },
         };

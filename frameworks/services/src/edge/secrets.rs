@@ -1,14 +1,16 @@
-//! Secrets: files of a folder, put into tasks on their way out and kept nowhere else.
+//! Secrets from the masters, else from a directory, put into tasks on their way out.
 //!
 //! They are read anew for each launch, so that a changed one counts from the next instance on.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use allotment_framework_sdk::api::{
     Call, Command, ContainerInfo, Operation, Reason, Source, Task, TaskState, Update,
 };
+use allotment_framework_sdk::security::SecretReader;
 use allotment_proto::mesos::{Secret, secret};
 use allotment_types::AgentId;
 use tokio::io::AsyncReadExt;
@@ -17,13 +19,17 @@ use crate::clock;
 use crate::core::container_info::secrets;
 use crate::core::secret::{LEN_MAX, awaited};
 
-/// The folder that holds them.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Secrets(Option<PathBuf>);
+/// Where they come from.
+#[derive(Debug, Clone)]
+pub(super) struct Secrets {
+    masters: Option<Arc<tokio::sync::Mutex<SecretReader>>>,
+    folder: Option<PathBuf>,
+}
 
 impl Secrets {
-    pub(super) fn new(folder: Option<PathBuf>) -> Self {
-        Self(folder)
+    pub(super) fn new(masters: Option<SecretReader>, folder: Option<PathBuf>) -> Self {
+        let masters = masters.map(|reader| Arc::new(reader.into()));
+        Self { masters, folder }
     }
 
     /// Fills in what the launches of a call need; a pod stays behind as a whole.
@@ -110,16 +116,24 @@ impl Secrets {
     }
 
     async fn read(&self, source: &str) -> Result<Vec<u8>, String> {
-        let Some(folder) = &self.0 else {
+        if let Some(masters) = &self.masters {
+            let stored = masters.lock().await.read(source).await;
+            let stored =
+                stored.map_err(|why| format!("the secret {source} cannot be read: {why}"))?;
+            if let Some(value) = stored {
+                return Ok(value.into());
+            }
+        }
+        let Some(folder) = &self.folder else {
             return Err(format!(
-                "the secret {source} cannot be had: this services process was started without \
-                 --secrets-dir"
+                "there is no secret {source}; create it with `allot secret set`, or start services \
+                 with --secrets-dir"
             ));
         };
         let path = folder.join(source.trim_start_matches('/'));
         let data = read(&path).await.map_err(|error| {
             let way_on = match error.kind() {
-                ErrorKind::NotFound => "; put it there, on every machine with a services process",
+                ErrorKind::NotFound => { "; create it with `allot secret set`, or put it there on every machine that runs services" },
                 _ => "",
             };
             format!(
@@ -205,7 +219,7 @@ mod tests {
         std::fs::create_dir(folder.path().join("db")).unwrap();
         std::fs::write(folder.path().join("db/password"), "hunter2\n").unwrap();
         std::fs::write(folder.path().join("docker.json"), "{}").unwrap();
-        let known = Secrets::new(Some(folder.path().to_owned()));
+        let known = Secrets::new(None, Some(folder.path().to_owned()));
         let agent = "a1".parse().unwrap();
         let mut tasks = vec![task()];
         assert!(container_info::len(container(&mut tasks[0]).unwrap()) > 2 * LEN_MAX);
@@ -224,10 +238,13 @@ mod tests {
         std::fs::write(folder.path().join("docker.json"), vec![b'x'; LEN_MAX + 1]).unwrap();
         let agent = "a1".parse().unwrap();
         for (known, said) in [
-            (Secrets::new(None), "--secrets-dir"),
-            (Secrets::new(Some(folder.path().to_owned())), "65536 bytes"),
+            (Secrets::new(None, None), "--secrets-dir"),
             (
-                Secrets::new(Some("/nowhere".into())),
+                Secrets::new(None, Some(folder.path().to_owned())),
+                "65536 bytes",
+            ),
+            (
+                Secrets::new(None, Some("/nowhere".into())),
                 "/nowhere/db/password",
             ),
         ] {

@@ -311,10 +311,8 @@ const SECRET: &str = r#"{"id":"/web","container":{"type":"MESOS","docker":{"imag
     "secrets":{"login":{"source":"/docker.json"},"key":{"source":"web/key"}}}"#;
 
 #[test]
-fn secrets_need_a_folder_and_go_by_reference() {
-    let answer = World::new().post(SECRET);
-    assert_eq!(answer.status, 422);
-    assert!(answer.body.unwrap().to_string().contains("--secrets-dir"));
+fn secrets_go_by_reference() {
+    assert_eq!(World::new().post(SECRET).status, 201);
     let config = Config {
         secrets_dir: Some("/srv/secrets".into()),
         ..Config::default()

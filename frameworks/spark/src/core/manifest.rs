@@ -43,6 +43,9 @@ pub(super) struct Program {
     pub(super) mounts: BTreeMap<String, String>,
     pub(super) grace_secs: u64,
     pub(super) user: Option<String>,
+    /// The team's Unix account, instead of the framework's user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) host_user: Option<String>,
 }
 
 /// A config map that is sent.
@@ -175,9 +178,19 @@ impl NewPod {
         })
     }
 
+    /// Its name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// The Unix user that it names.
     pub fn user(&self) -> Option<&str> {
         self.program.user.as_deref()
+    }
+
+    /// Runs it under this account of its agent's host.
+    pub fn run_as(&mut self, account: String) {
+        self.program.host_user = Some(account);
     }
 
     /// Gives a driver what it needs to ask for executors on a secured cluster.

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use allotment_framework_sdk::{Call, InverseOffer, Offer, Resources, Task, TaskId, Unavailability};
+use allotment_framework_sdk::{
+    Call, Extras, InverseOffer, Offer, Resources, Task, TaskId, Unavailability,
+};
 
-use super::Core;
 use super::pod::{Pod, Run, Shape, State};
+use super::{Core, Effect};
 
 /// How long what fits no waiting pod is not offered again; a new shape ends that.
 const REFUSE_FOR: Duration = Duration::from_secs(2);
@@ -46,13 +48,30 @@ impl Core {
                 REFUSE_FOR
             };
             self.asking.filtered |= is_useless;
-            self.call(Call::Accept {
+            let extras = self.host_users(&tasks);
+            let accept = Call::Accept {
                 agent: offer.agent,
                 offers: vec![offer.id],
                 tasks,
                 refuse_for: Some(refuse_for),
-            });
+            };
+            match extras {
+                Some(extras) if self.connected => self.out.push(Effect::CallWith(accept, extras)),
+                _ => self.call(accept),
+            }
         }
+    }
+
+    /// The accounts of those tasks that run under their team's; `None` if none does.
+    fn host_users(&self, tasks: &[Task]) -> Option<Extras> {
+        let mut extras = None::<Extras>;
+        for task in tasks {
+            let pod = self.tasks.get(&task.id).and_then(|key| self.pods.get(key));
+            if let Some(account) = pod.and_then(|pod| pod.program.as_ref()?.host_user.clone()) {
+                extras.get_or_insert_default().task(&task.id).host_user = Some(account);
+            }
+        }
+        extras
     }
 
     fn fill(&mut self, offer: &Offer, earmarked: &BTreeSet<String>) -> Vec<Task> {

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_framework_sdk::security::{Door, Guard, Object, Peer, Right};
+use allotment_framework_sdk::security::{Door, Guard, Object, Peer, Right, teams};
 use allotment_framework_sdk::{Bytes, Cluster, Role};
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Query, State};
@@ -68,6 +68,27 @@ async fn serve(
     State(service): State<Arc<Service>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: http::Request<Body>,
+) -> Response {
+    let mut door = service.guard.of_headers(Some(&peer), request.headers());
+    let call = format!("{} {}", request.method(), request.uri().path());
+    let is_change = !request.method().is_safe();
+    let response = route(&service, (&peer, &mut door), request)
+        .await
+        .into_response();
+    if response.extensions().get::<Forwarded>().is_some() {
+        return response;
+    }
+    door.finish(&call, is_change, response).await
+}
+
+/// Marks a response of the leader, which has audited the request.
+#[derive(Debug, Clone)]
+struct Forwarded;
+
+async fn route(
+    service: &Service,
+    (peer, door): (&Peer, &mut Door),
+    request: http::Request<Body>,
 ) -> Result<Response, Answer> {
     let mut phases = service.phase.clone();
     let phase = phases.borrow().clone();
@@ -75,7 +96,7 @@ async fn serve(
         "/health" => return Ok(health(&phase).into_response()),
         "/metrics" => {
             service
-                .visitor(&peer, request.headers(), None)
+                .visitor((peer, door), request.headers(), None)
                 .await?
                 .may(Right::View, Object::Something)?;
             let stats = match phase {
@@ -107,10 +128,12 @@ async fn serve(
             format!("no process of the Spark framework leads: {reason}"),
         )),
         Phase::Standby(leader) => {
-            let door = service.guard.door(Some(&peer), None);
-            service.proxy.forward(&leader, &door, request).await
+            let door = service.guard.door(Some(peer), None);
+            let mut response = service.proxy.forward(&leader, &door, request).await?;
+            response.extensions_mut().insert(Forwarded);
+            Ok(response)
         }
-        Phase::Leading(leader) => service.answer(&leader, &peer, request).await,
+        Phase::Leading(leader) => service.answer(&leader, (peer, door), request).await,
     }
 }
 
@@ -140,12 +163,12 @@ impl Service {
     async fn answer(
         &self,
         leader: &Leader,
-        peer: &Peer,
+        (peer, door): (&Peer, &mut Door),
         request: http::Request<Body>,
     ) -> Result<Response, Answer> {
         let (head, body) = request.into_parts();
         let visitor = self
-            .visitor(peer, &head.headers, leader.signer.as_deref())
+            .visitor((peer, door), &head.headers, leader.signer.as_deref())
             .await?;
         visitor.may(Right::View, Object::Something)?;
         let path: Vec<&str> = head.uri.path().trim_matches('/').split('/').collect();
@@ -165,6 +188,7 @@ impl Service {
                 answer
             }
             (&Method::DELETE, ["v1", "applications", id]) => {
+                visitor.door.about(format!("Spark application {id}"));
                 let found = leader.ask(Request::Show((*id).to_owned()), None).await;
                 if found.status != 200 {
                     return Err(found);
@@ -235,13 +259,22 @@ impl Service {
         } else {
             Right::Run
         };
+        visitor.door.about(match &action {
+            Action::CreatePod(pod) => format!("Spark pod {} in role {role}", pod.name()),
+            _ => format!("role {role}"),
+        });
         visitor.may(right, Object::Role(role.as_str()))?;
         scope.caller = visitor.caller.name().map(str::to_owned);
         if right == Right::Run {
             self.may_serve(peer, &role).await?;
         }
         if let Action::CreatePod(pod) = &mut action {
-            pod.user().map_or(Ok(()), |user| visitor.may_run_as(user))?;
+            match pod.user() {
+                Some(user) => visitor.may_run_as(user)?,
+                None if visitor.may_run_as(&self.config.user).is_ok() => {}
+                None if role == Role::star() => pod.run_as(teams::account("spark")),
+                None => pod.run_as(teams::account(role.as_str())),
+            }
             if let Some((token, authorities)) = visitor.token.zip(self.authorities()) {
                 pod.entrust(token, authorities);
             }
@@ -251,24 +284,18 @@ impl Service {
             .unzip();
         let answer = leader.ask(Request::Spark(scope, action), sender).await;
         Ok(match events {
-            Some(events) if answer.status == 200 => stream(events, visitor.door, role),
+            Some(events) if answer.status == 200 => stream(events),
             _ => answer.into_response(),
         })
     }
 }
 
-/// The events of a watch, for as long as the right to see them lasts.
-fn stream(events: mpsc::Receiver<Bytes>, door: Door, role: Role) -> Response {
-    let lines = futures_util::stream::unfold(
-        (events, door, role),
-        |(mut events, door, role)| async move {
-            let line = events.recv().await?;
-            door.may_in(Right::View, Object::Role(role.as_str()))
-                .await
-                .ok()?;
-            Some((Ok::<_, Infallible>(line), (events, door, role)))
-        },
-    );
+/// The events of a watch. [`Door::finish`] ends them with the permission to see them.
+fn stream(events: mpsc::Receiver<Bytes>) -> Response {
+    let lines = futures_util::stream::unfold(events, |mut events| async move {
+        let line = events.recv().await?;
+        Some((Ok::<_, Infallible>(line), events))
+    });
     (
         [(header::CONTENT_TYPE, "application/json")],
         Body::from_stream(lines),

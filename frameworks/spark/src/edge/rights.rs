@@ -29,13 +29,15 @@ async fn caller(door: &Door) -> Result<Caller, Answer> {
 }
 
 impl Service {
+    /// `audited` starts as the door of the request's headers, and becomes that of Spark's token if
+    /// the request has one.
     pub(super) async fn visitor(
         &self,
-        peer: &Peer,
+        (peer, audited): (&Peer, &mut Door),
         headers: &HeaderMap,
         signer: Option<&Signer>,
     ) -> Result<Visitor, Answer> {
-        let door = self.guard.of_headers(Some(peer), headers);
+        let door = audited.clone();
         // A standby shows its own certificate, also for those who showed it none.
         let is_certified = door.is_certified();
         let bearer = headers
@@ -56,10 +58,12 @@ impl Service {
             }
             _ => door,
         };
+        audited.clone_from(&door);
         let caller = caller(&door).await?;
-        let token = match (signer, caller.kind().zip(caller.name())) {
-            (Some(signer), Some((kind, name))) if is_certified => {
-                Some(signer.sign(kind, name, clock::now()))
+        // The name in the certificate, so that the token is revoked with it.
+        let token = match (signer, door.identity()) {
+            (Some(signer), Some(identity)) if is_certified => {
+                Some(signer.sign(identity.kind, &identity.name, clock::now()))
             }
             (Some(_), _) => bearer.map(str::to_owned),
             (None, _) => None,

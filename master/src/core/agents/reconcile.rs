@@ -257,6 +257,7 @@ impl Core {
             kill: None,
             described: 0,
             policy: reported.policy,
+            owner: reported.owner,
         };
         framework.tasks.insert(task_id, task);
     }

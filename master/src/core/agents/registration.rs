@@ -29,6 +29,7 @@ pub(super) struct Reported {
     pub(in super::super) resources: Resources,
     pub(in super::super) state: TaskState,
     pub(in super::super) policy: Option<Box<TaskPolicy>>,
+    pub(in super::super) owner: Option<std::sync::Arc<str>>,
     pub(in super::super) launched_at: Option<Timestamp>,
 }
 
@@ -168,6 +169,7 @@ fn checked_tasks(
         let reported = Reported {
             // An earlier version may have launched it with labels that are invalid now.
             policy: TaskPolicy::read(&record.task).ok().flatten().map(Box::new),
+            owner: allotment_proto::policy::owner(&record.task).map(Into::into),
             launched_at: launched_millis(&record.task).map(Timestamp::from_millis),
             name: record.task.name,
             executor: executor.map_err(|e| e.to_string())?,

@@ -55,7 +55,7 @@ impl Core {
     fn configured_roles(&self) -> plan_update::Roles {
         let roles = self.shares.weights.keys().chain(self.shares.quotas.keys());
         plan_update::Roles {
-            names: roles.map(ToString::to_string).collect(),
+            names: roles.map(ToString::to_string).chain(self.teams()).collect(),
         }
     }
 

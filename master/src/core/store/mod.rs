@@ -11,10 +11,12 @@ use std::sync::Arc;
 
 use allotment_proto::allot;
 use allotment_types::Timestamp;
+use prost::Message as _;
 
 use super::Core;
 use super::io::Refusal;
 use super::registry::{Namespace, Record, StoreChange, StoreRecord, StoredEntry};
+use crate::access;
 use leases::Leases;
 
 /// The largest value, in bytes; the contract of `store.proto`.
@@ -126,7 +128,8 @@ impl Store {
                  accepted, so delete keys first"
             )));
         }
-        if space.is_none() && self.spaces.len() >= NAMESPACES_MAX {
+        let is_masters = namespace == access::SECRETS_NAMESPACE;
+        if space.is_none() && self.spaces.len() >= NAMESPACES_MAX && !is_masters {
             return Err(Refusal::Exhausted(format!(
                 "there are {NAMESPACES_MAX} namespaces already; empty one before opening \
                  {namespace:?}"
@@ -269,7 +272,20 @@ impl Core {
         }
     }
 
+    /// The names of the teams in the access table.
+    pub(super) fn teams(&self) -> Vec<String> {
+        let table = self.store.entries(access::NAMESPACE).get(access::KEY);
+        let teams = table.and_then(|table| allot::AccessTableTeams::decode(&*table.value).ok());
+        teams.unwrap_or_default().teams
+    }
+
     fn on_store_changed(&mut self, change: StoreRecord) {
+        if change.namespace == access::NAMESPACE
+            && change.changes.iter().any(|c| c.key == access::KEY)
+        {
+            self.demand.on_roles_changed();
+            self.offers.want_round();
+        }
         self.out.store_changed(change.clone());
         self.out.persist(Record::Store(change));
     }

@@ -39,6 +39,8 @@ pub(in super::super) struct Task {
     pub(in super::super) described: usize,
     /// From its labels.
     pub(in super::super) policy: Option<Box<allotment_proto::policy::TaskPolicy>>,
+    /// The user who submitted it, from its labels.
+    pub(in super::super) owner: Option<Arc<str>>,
 }
 
 /// A kill that must reach the agent.
@@ -66,6 +68,7 @@ pub(in super::super) struct EndedTask {
     pub(in super::super) message: Option<String>,
     pub(in super::super) reason: Option<Reason>,
     pub(in super::super) exit: Option<allot::TaskExit>,
+    pub(in super::super) owner: Option<Arc<str>>,
 }
 
 impl Task {
@@ -133,6 +136,7 @@ impl Task {
             message,
             reason,
             exit,
+            owner: self.owner,
         }
     }
 }

@@ -301,6 +301,7 @@ impl Core {
             exit_code: exit.and_then(|e| e.code),
             exit_signal: exit.and_then(|e| e.signal),
             executor_id: task.executor.as_ref().map(ToString::to_string),
+            owner: task.owner.as_deref().map(ToOwned::to_owned),
         }
     }
 
@@ -475,6 +476,7 @@ pub(super) fn ended_view(
         exit_code: task.exit.as_ref().and_then(|e| e.code),
         exit_signal: task.exit.as_ref().and_then(|e| e.signal),
         executor_id: task.executor.as_ref().map(ToString::to_string),
+        owner: task.owner.as_deref().map(ToOwned::to_owned),
     }
 }
 

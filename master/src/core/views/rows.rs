@@ -169,6 +169,8 @@ pub struct TaskRow {
     pub message: Option<String>,
     /// What it holds, and since when.
     pub run: Run,
+    /// The user who submitted it.
+    pub owner: Option<Arc<str>>,
 }
 
 /// What one task took of the cluster.

@@ -108,6 +108,7 @@ impl Core {
                     state: task.state,
                     message: task.status.as_ref().and_then(|s| s.message.clone()),
                     run: task.run(),
+                    owner: task.owner.clone(),
                 }
             })
         });
@@ -192,6 +193,7 @@ fn ended_row(framework_name: &Arc<str>, task: &EndedTask) -> TaskRow {
         hostname: Arc::clone(&task.hostname),
         state: task.state,
         message: task.message.clone(),
+        owner: task.owner.clone(),
         run: Run {
             framework: task.grant.framework.clone(),
             role: task.grant.role.clone(),

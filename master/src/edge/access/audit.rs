@@ -1,65 +1,186 @@
-//! Who did what, from where, and whether he might: a line for each call that changes something or is
-//! refused, as JSON, in `audit.log` beside the registry.
+//! The audit log: one line of JSON for each change and denial, in `audit.log` beside the registry.
 
+use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
-use std::io::Write as _;
+use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use serde_json::json;
+use allotment_client::audit::shorten;
+use allotment_proto::allot::{AuditRecord, ReadAuditRequest};
+use allotment_security::rights::ANONYMOUS;
+use allotment_types::Timestamp;
+use serde_json::{Value, json};
 use tracing::warn;
 
 use super::super::clock::now;
 
-/// The name of the file.
 const FILE: &str = "audit.log";
+/// The most records in one response.
+pub(super) const READ_MAX: u32 = 100_000;
+/// Anyone who reaches a port can cause a denial. Beyond this many a minute they are only counted,
+/// so that they cannot fill the registry's disk.
+const ANONYMOUS_PER_MINUTE: u32 = 600;
 
-/// The log; clones write to the same.
+/// The log; clones write to the same file.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Audit(Arc<Mutex<Option<File>>>);
+pub(in super::super) struct Audit {
+    path: Arc<PathBuf>,
+    writer: Arc<Mutex<Writer>>,
+}
 
-/// One call.
 #[derive(Debug)]
-pub(super) struct Line<'a> {
-    pub(super) who: &'a str,
-    pub(super) from: &'a str,
-    pub(super) call: &'a str,
-    pub(super) object: &'a str,
-    /// `ok`, or why not.
-    pub(super) outcome: &'a str,
+struct Writer {
+    file: Option<File>,
+    /// The current minute, and the unauthenticated denials in it.
+    anonymous: (u64, u32),
+}
+
+impl Writer {
+    fn append(&mut self, record: &AuditRecord) {
+        let line = format!("{}\n", json!(record));
+        if let Some(file) = &mut self.file
+            && let Err(error) = file.write_all(line.as_bytes())
+        {
+            warn!(%error, line, "an audit record cannot be written");
+        }
+    }
+
+    /// Reports the denials that were left out, once their minute is over.
+    fn start_minute(&mut self, now: Timestamp) {
+        let minute = now.as_millis() / 60_000;
+        if self.anonymous.0 == minute {
+            return;
+        }
+        let (_, count) = std::mem::replace(&mut self.anonymous, (minute, 0));
+        if count > ANONYMOUS_PER_MINUTE {
+            let more = count - ANONYMOUS_PER_MINUTE;
+            self.append(&AuditRecord {
+                time: now.utc(),
+                who: ANONYMOUS.to_owned(),
+                outcome: format!("denied: {more} more unauthenticated requests in one minute"),
+                ..AuditRecord::default()
+            });
+        }
+    }
 }
 
 impl Audit {
-    /// In this folder. Without it calls go on, and the master's own log says so.
+    /// In this directory. If the file cannot be opened, calls go on and a warning is logged.
     pub(in super::super) fn open(folder: &Path) -> Self {
-        let file = folder.join(FILE);
-        let opened = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .mode(0o600)
-            .open(&file);
+        let path = folder.join(FILE);
+        let mut options = OpenOptions::new();
+        let opened = options.create(true).append(true).mode(0o600).open(&path);
         let opened = opened.inspect_err(|error| {
-            warn!(file = %file.display(), %error, "nobody writes down who does what");
+            warn!(file = %path.display(), %error, "the audit log cannot be opened");
         });
-        Self(Arc::new(Mutex::new(opened.ok())))
+        let writer = Writer {
+            file: opened.ok(),
+            anonymous: (0, 0),
+        };
+        Self {
+            path: Arc::new(path),
+            writer: Arc::new(Mutex::new(writer)),
+        }
     }
 
-    /// Before whoever asked is answered.
-    pub(super) fn write(&self, line: &Line<'_>) {
-        let text = json!({
-            "time": now().utc(),
-            "who": line.who,
-            "from": line.from,
-            "call": line.call,
-            "object": line.object,
-            "outcome": line.outcome,
-        });
-        let mut file = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(open) = file.as_mut()
-            && let Err(error) = writeln!(open, "{text}")
-        {
-            warn!(%error, "a line of the audit log is lost");
+    /// Records a call that this master handled.
+    pub(in super::super) fn write(&self, record: AuditRecord) {
+        self.write_for("master", now(), record);
+    }
+
+    /// Records a call that `component` handled at `time`.
+    pub(super) fn write_for(&self, component: &str, time: Timestamp, mut record: AuditRecord) {
+        (record.time, record.component) = (time.utc(), Some(component.to_owned()));
+        let AuditRecord {
+            who,
+            from,
+            call,
+            object,
+            outcome,
+            ..
+        } = &mut record;
+        [who, from, call, object, outcome]
+            .into_iter()
+            .for_each(shorten);
+        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        writer.start_minute(now());
+        if record.who == ANONYMOUS && record.outcome != "ok" {
+            writer.anonymous.1 = writer.anonymous.1.saturating_add(1);
+            if writer.anonymous.1 > ANONYMOUS_PER_MINUTE {
+                return;
+            }
         }
+        writer.append(&record);
+    }
+
+    /// The newest records that match, oldest first. Blocks.
+    pub(super) fn read(&self, asked: &ReadAuditRequest) -> io::Result<Vec<AuditRecord>> {
+        let since = Timestamp::from_secs(asked.since().min(u64::from(u32::MAX))).utc();
+        let is_by = |who: &str, user: &str| who.split_once(' ').map_or(who, |who| who.1) == user;
+        let matches = |record: &AuditRecord| {
+            record.time >= since
+                && record.object.contains(asked.object())
+                && (!asked.denied() || record.outcome.starts_with("denied"))
+                && asked
+                    .user
+                    .as_ref()
+                    .is_none_or(|user| is_by(&record.who, user))
+        };
+        let mut newest = VecDeque::new();
+        for line in BufReader::new(File::open(&*self.path)?).split(b'\n') {
+            newest.extend(parse(&line?).filter(matches));
+            if newest.len() > asked.limit as usize {
+                newest.pop_front();
+            }
+        }
+        Ok(newest.into())
+    }
+}
+
+/// `None` for a line that a crash or a full disk cut off.
+fn parse(line: &[u8]) -> Option<AuditRecord> {
+    let line: Value = serde_json::from_slice(line).ok()?;
+    let field = |name: &str| line[name].as_str().map(ToOwned::to_owned);
+    Some(AuditRecord {
+        time: field("time")?,
+        who: field("who")?,
+        from: field("from")?,
+        call: field("call")?,
+        object: field("object")?,
+        outcome: field("outcome")?,
+        component: field("component").or_else(|| Some("master".to_owned())),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unauthenticated_denials_are_bounded_and_displace_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let audit = Audit::open(folder.path());
+        let denied = |who: &str| AuditRecord {
+            who: who.to_owned(),
+            outcome: "denied: no".to_owned(),
+            ..AuditRecord::default()
+        };
+        for _ in 0..5000 {
+            audit.write(denied(ANONYMOUS));
+        }
+        audit.write(denied("user user1"));
+        let read = |user: &str| {
+            let asked = ReadAuditRequest {
+                limit: READ_MAX,
+                user: Some(user.to_owned()),
+                ..ReadAuditRequest::default()
+            };
+            audit.read(&asked).unwrap().len()
+        };
+        // The loop may cross the start of a minute.
+        assert!((600..=1201).contains(&read(ANONYMOUS)));
+        assert_eq!(read("user1"), 1);
     }
 }

@@ -4,59 +4,23 @@
 //! about, a role or a task, is known to whoever answers: he finds the [`Call`] beside the request and
 //! asks it.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use allotment_security::{Caller, Denied, Kind, Object, Peer, Right, origin};
+use allotment_client::audit;
+use allotment_client::guard::lost_permission;
+use allotment_security::{Caller, Denied, Kind, Object, Peer, Right, cutoff, origin};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, StatusCode, header};
 use tonic::{Code, Status};
 
-use super::Security;
-use super::audit::Line;
+pub(in super::super) use super::call::Call;
+use super::call::Proof;
+use super::{Security, sign_in};
 
 /// Where a page is mounted.
 const PAGE: &str = "/ui/";
-
-/// Somebody who asks for something, until he is answered.
-#[derive(Debug)]
-pub(in super::super) struct Call {
-    pub(in super::super) caller: Caller,
-    /// What he asks it of, for the log.
-    object: OnceLock<String>,
-}
-
-impl Call {
-    fn new(caller: Caller) -> Arc<Self> {
-        Arc::new(Self {
-            caller,
-            object: OnceLock::new(),
-        })
-    }
-
-    /// Whoever sent this request.
-    pub(in super::super) fn of<T>(request: &tonic::Request<T>) -> Arc<Self> {
-        let found = request.extensions().get::<Arc<Self>>();
-        // The gate puts one beside every request.
-        found.map_or_else(|| Self::new(Caller::anonymous(Vec::new())), Arc::clone)
-    }
-
-    /// Whether he may, with a note of what it is about.
-    pub(in super::super) fn may(&self, right: Right, object: Object<'_>) -> Result<(), Status> {
-        self.about(match object {
-            Object::Cluster | Object::Something => "cluster".to_owned(),
-            Object::Role(role) => format!("role {role}"),
-            Object::App(app) => format!("app {app}"),
-        });
-        self.caller.may(right, object).map_err(denied)
-    }
-
-    /// What he asks it of; the first word counts.
-    pub(in super::super) fn about(&self, object: String) {
-        let _ = self.object.set(object);
-    }
-}
 
 pub(in super::super) fn denied(why: Denied) -> Status {
     Status::permission_denied(why.to_string())
@@ -88,6 +52,7 @@ fn needs(path: &str) -> (Needs, bool) {
         return match path {
             "/health" | "/version" | "/redirect" => (Needs::Nothing, false),
             "/metrics" => (Needs::Somewhere(Right::View), false),
+            _ if sign_in::OPEN.contains(&path) => (Needs::Secret, false),
             _ if path.starts_with(PAGE) => (Needs::Somewhere(Right::View), false),
             // Answered with 404.
             _ => (Needs::Nothing, false),
@@ -96,10 +61,14 @@ fn needs(path: &str) -> (Needs, bool) {
     match (service, method) {
         // Masters of other clusters ask for the status, to find out whose a master is.
         ("Masters", "GetLeader" | "GetStatus") | ("Access", "WhoAmI") => (Needs::Nothing, false),
-        ("Masters", "Deliver") => (Needs::Secret, false),
+        ("Masters", "Deliver") | ("Access", "Login") => (Needs::Secret, false),
         ("Masters", "Join") | ("Access", "Enroll") => (Needs::Secret, true),
         ("Access", "Renew") => (Needs::Known, false),
-        ("Access", "Identify") => (Needs::Known, false),
+        ("Access", "Identify" | "RecordAudit") => (Needs::Known, false),
+        ("Access", "List" | "ReadAudit") => (Needs::Everywhere(Right::Administer), false),
+        ("Secrets", "List") => (Needs::Somewhere(Right::View), false),
+        ("Secrets", "Get") => (Needs::Somewhere(Right::Run), false),
+        ("Secrets", "Put" | "Delete") => (Needs::Somewhere(Right::Run), true),
         ("Agent", "Connect") => (Needs::Kind(Kind::Agent), false),
         ("Scheduler", "Connect") => (Needs::Somewhere(Right::Run), false),
         ("Store", _) => (Needs::Somewhere(Right::Run), false),
@@ -221,78 +190,105 @@ pub(in super::super) async fn gate(
     if origin::is_foreign(&request, &[]) && !request.uri().path().starts_with(PAGE) {
         return origin::refusal();
     }
-    if !security.published().access.is_secured() {
-        request
-            .extensions_mut()
-            .insert(Call::new(Caller::anybody()));
+    let path = request.uri().path().to_owned();
+    let published = security.published();
+    let peer = request.extensions().get::<Peer>().cloned();
+    let is_encrypted = peer.as_ref().is_none_or(|peer| peer.is_encrypted);
+    if path.starts_with(PAGE) && is_encrypted {
+        sign_in::use_cookie(&published.access, request.headers_mut());
+    }
+    let proof = Proof {
+        authorization: authorization(request.headers()).map(ToOwned::to_owned),
+        security,
+        peer,
+    };
+    if !published.access.is_secured() {
+        let call = Call::new(Caller::anybody(), Some(proof));
+        request.extensions_mut().insert(call);
         return next.run(request).await;
     }
-    let path = request.uri().path().to_owned();
-    let (needs, is_told) = needs(&path);
-    let peer = request.extensions().get::<Peer>().cloned();
-    let peer = peer.as_ref();
-    let said = authorization(request.headers()).map(ToOwned::to_owned);
-    let from = peer
-        .map(|peer| peer.address.to_string())
-        .unwrap_or_default();
-    let is_grpc = super::super::http::is_grpc(&request);
-    let (who, object, outcome, response) = match security.admit(needs, peer, said.as_deref()).await
-    {
+    let (needs, is_change) = needs(&path);
+    let name = path.rsplit("allot.v1.").next().unwrap_or(&path).to_owned();
+    let admitted =
+        (proof.security).admit(needs, proof.peer.as_ref(), proof.authorization.as_deref());
+    let refused = match admitted.await {
         Ok(caller) => {
-            let call = Call::new(caller);
+            let call = Call::new(caller, Some(proof));
             request.extensions_mut().insert(Arc::clone(&call));
-            let response = next.run(request).await;
-            let outcome = outcome(response.headers());
-            let refused = outcome.starts_with("denied");
-            if !is_told && !refused {
-                return response;
+            let (outcome, response) = audit::outcome(next.run(request).await).await;
+            if is_change || call.is_audited() || outcome.starts_with("denied") {
+                call.record(name, call.object(), outcome);
             }
-            let object = call.object.get().cloned().unwrap_or_default();
-            (call.caller.to_string(), object, outcome, response)
+            return if is_stream(&path) {
+                cutoff::until(response, Box::pin(revoked(call)))
+            } else {
+                response
+            };
         }
         // The browser would ask for a password, and send it in the clear.
-        Err(_) if path.starts_with(PAGE) && peer.is_some_and(|peer| !peer.is_encrypted) => {
-            return to_https(&request);
-        }
-        Err(refused) => {
-            let (who, why) = match &refused {
-                Refused::Unknown(why) => (String::new(), why),
-                Refused::Denied(caller, why) => (caller.to_string(), why),
-            };
-            let outcome = format!("denied: {why}");
-            (who, String::new(), outcome, refused.into_response(is_grpc))
-        }
+        Err(_) if path.starts_with(PAGE) && !is_encrypted => return to_https(&request),
+        Err(refused) => refused,
     };
-    security.audit.write(&Line {
-        who: if who.is_empty() { "anonymous" } else { &who },
-        from: &from,
-        call: path.rsplit("allot.v1.").next().unwrap_or(&path),
-        object: &object,
-        outcome: &outcome,
-    });
+    let (caller, why) = match &refused {
+        Refused::Unknown(why) => (Caller::anonymous(Vec::new()), why),
+        Refused::Denied(caller, why) => (caller.clone(), why),
+    };
+    // A revoked certificate still says whose it was.
+    let revoked = proof.peer.as_ref().and_then(super::known);
+    let revoked = revoked.filter(|_| caller.name().is_none());
+    let caller = revoked.map_or(caller, |identity| Caller::of(identity, Vec::new()));
+    let is_unknown = matches!(refused, Refused::Unknown(_));
+    Call::new(caller, Some(proof)).record(name, String::new(), format!("denied: {why}"));
+    if let Some(choices) =
+        sign_in::choices(&published.access).filter(|_| is_unknown && path == PAGE)
+    {
+        return choices;
+    }
+    let mut response = refused.into_response(cutoff::is_grpc(request.headers()));
+    if path.starts_with("/ui/api/") && sign_in::has_cookie(request.headers()) {
+        // The session has ended. A password prompt would be the wrong way to sign in again.
+        response.headers_mut().remove(header::WWW_AUTHENTICATE);
+    }
     response
 }
 
+/// The responses that can go on for long. The streams of agents and frameworks are ended by their
+/// readers, which must also tell the core.
+fn is_stream(path: &str) -> bool {
+    let method = path.strip_prefix("/allot.v1.").unwrap_or_default();
+    path.starts_with("/ui/api/")
+        || [
+            "Operator/Events",
+            "Store/Watch",
+            "Masters/Backup",
+            "Access/Identify",
+        ]
+        .contains(&method)
+}
+
+async fn revoked(call: Arc<Call>) -> Status {
+    let keeps_all = |now: &Caller| {
+        if now.has_less_than(&call.caller) {
+            return Err(Denied::because(lost_permission(now).message()));
+        }
+        // A stream from before the cluster was secured had no permissions to compare with.
+        match call.caller.is_limited() {
+            true => Ok(()),
+            false => now.may(Right::View, Object::Cluster),
+        }
+    };
+    call.until(keeps_all).await
+}
+
 fn to_https(request: &Request) -> Response {
-    let why = "this cluster asks who comes, and not in the clear: use https, or `allot login`\n";
+    let why =
+        "this cluster requires TLS and authentication: use https or run `allot login TOKEN`\n";
     match origin::addressed(request) {
         Some(here) => {
             let there = [(header::LOCATION, format!("https://{here}{PAGE}"))];
             (StatusCode::TEMPORARY_REDIRECT, there, why).into_response()
         }
         None => (StatusCode::BAD_REQUEST, why).into_response(),
-    }
-}
-
-/// How a call ended, as far as its head says it.
-fn outcome(headers: &HeaderMap) -> String {
-    let Some(status) = Status::from_header_map(headers) else {
-        return "ok".to_owned();
-    };
-    match status.code() {
-        Code::Ok => "ok".to_owned(),
-        Code::PermissionDenied | Code::Unauthenticated => format!("denied: {}", status.message()),
-        _ => format!("failed: {}", status.message()),
     }
 }
 

@@ -34,6 +34,8 @@ pub(in super::super) struct Keys {
     pub(in super::super) cluster: String,
     /// What masters show each other.
     pub(in super::super) secret: Option<String>,
+    /// Where a master that started without a secret creates one, and that secret.
+    pub(in super::super) made: Arc<(PathBuf, tokio::sync::OnceCell<String>)>,
 }
 
 fn sealed_name(id: &str) -> String {
@@ -41,8 +43,21 @@ fn sealed_name(id: &str) -> String {
 }
 
 impl Keys {
-    fn seal(&self) -> Result<Seal, String> {
-        let secret = self.secret.as_deref().ok_or(
+    /// As [`Self::seal`], but a master without a secret creates one.
+    pub(super) async fn seal_or_make(&self) -> Result<Seal, String> {
+        if self.secret.is_none() {
+            let (folder, made) = &*self.made;
+            let make = async || super::super::folder::create_secret(folder);
+            let made = made.get_or_try_init(make).await;
+            made.map_err(|error| {
+                format!("{error}: {}", allotment_client::channel::innermost(&error))
+            })?;
+        }
+        self.seal()
+    }
+
+    pub(super) fn seal(&self) -> Result<Seal, String> {
+        let secret = self.secret.as_ref().or_else(|| self.made.1.get()).ok_or(
             "this master runs alone and has no secret; start it again with --secure, which makes one",
         )?;
         Seal::of(secret).ok_or_else(|| "no key can be made of the secret".to_owned())
@@ -121,6 +136,11 @@ impl Keeper {
                 if let Err(reason) = self.look_after(&published.access).await {
                     warn!(%reason, "this master has no certificate");
                 }
+                if leads {
+                    let expire = |access: &mut Access| Ok(((), access.end_sessions(None, now())));
+                    // The next look tries again.
+                    let _ = self.service.core.update(expire).await;
+                }
                 let clear = published.access.takes_anybody();
                 self.speaks_clear.store(clear, Ordering::Relaxed);
             } else if self.secures && leads {
@@ -190,8 +210,13 @@ impl Keeper {
         }
         let file = self.folder.join(ADMIN_FILE);
         let held = read(&file).await;
-        if !held.is_some_and(|held| is_of_today(&held)) {
-            let material = self.material(access, Kind::User, ADMIN, &[])?;
+        let admin = access.certificate_name(ADMIN);
+        let is_admin = |held: &Credentials| {
+            let identity = held.material().and_then(|held| held.identity());
+            identity.is_some_and(|identity| identity.name == admin)
+        };
+        if !held.is_some_and(|held| is_of_today(&held) && is_admin(&held)) {
+            let material = self.material(access, Kind::User, &admin, &[])?;
             write(Credentials::kept_in(&file), material).await?;
         }
         Ok(())

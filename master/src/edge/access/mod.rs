@@ -4,13 +4,20 @@
 //!   [`gate`](self::gate): what stands before every request. `service`: what operators and newcomers ask. `keeper`: this master's own
 //!   certificate. `streams`: rights of those who stay connected. `update`:
 //!   the way into the registry. `audit`: the log. `vouchers`: how the page asks others for a visitor.
+//! - `call`: one request and its caller. `secrets`: the Secrets service.
+//! - `providers`: OpenID discovery and keys. `login`: the OAuth flows. `sign_in`: their web pages.
 
 pub(super) mod audit;
+mod call;
 pub(super) mod gate;
 pub(super) mod keeper;
+mod login;
 mod passwords;
+mod providers;
 mod rotation;
+mod secrets;
 mod service;
+pub(super) mod sign_in;
 pub(super) mod streams;
 mod update;
 mod vouchers;
@@ -26,6 +33,7 @@ use tokio::sync::watch;
 
 use super::clock::now;
 use crate::access::Access;
+use crate::access::jwt::{self, Purpose};
 use passwords::{Claim, Passwords, Tried};
 pub(super) use service::AccessService;
 
@@ -52,6 +60,7 @@ pub(super) struct Security {
     pub(super) audit: audit::Audit,
     pub(super) vouchers: Arc<vouchers::Vouchers>,
     passwords: Arc<Passwords>,
+    providers: Arc<providers::Providers>,
     clear: Arc<Mutex<BTreeMap<(String, String), allot::ClearView>>>,
 }
 
@@ -67,6 +76,7 @@ impl Security {
             audit,
             vouchers: Arc::new(vouchers::Vouchers::new()),
             passwords: Arc::new(Passwords::new()),
+            providers: Arc::default(),
             clear: Arc::default(),
         }
     }
@@ -124,11 +134,17 @@ impl Security {
         let (scheme, value) = said.trim().split_once(' ').ok_or_else(wrong)?;
         let value = value.trim();
         if scheme.eq_ignore_ascii_case("bearer") {
-            return match access.by_token(None, value) {
-                Some(caller) => Ok(caller),
-                None if value.contains('.') => access.by_provider(value, now()),
-                None => Err(wrong()),
-            };
+            if !value.contains('.') {
+                let caller = access.by_token(None, value);
+                return caller.or_else(|| access.by_cookie(value)).ok_or_else(wrong);
+            }
+            let invalid = |why: jwt::Invalid| Denied::because(why.to_string());
+            let issuer = jwt::issuer_of(value, access.issuers()).map_err(invalid)?;
+            let claims = self
+                .providers
+                .validate(value, issuer, Purpose::Bearer)
+                .await;
+            return access.by_claims(issuer, &claims.map_err(invalid)?);
         }
         if !scheme.eq_ignore_ascii_case("basic") {
             return Err(Denied::because(

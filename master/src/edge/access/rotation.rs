@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::super::grpc::mismatch;
 use super::AccessService;
+use crate::access::oidc::SESSION;
 use crate::access::rotation::{Census, Issued, PREFIX};
 use crate::access::{Access, NAMESPACE};
 use crate::core::{Reply, Request as Asked};
@@ -31,7 +32,7 @@ impl AccessService {
         let Some(authority) = access
             .authorities()
             .first()
-            .filter(|_| *kind != Kind::Master)
+            .filter(|_| *kind != Kind::Master && !name.starts_with(SESSION))
         else {
             return;
         };

@@ -1,5 +1,6 @@
 //! What newcomers and operators ask: certificates, tokens and rights.
 
+use allotment_client::audit::{BATCH_MAX, time_of};
 use allotment_proto::allot;
 use allotment_proto::allot::access_server::{Access as AccessApi, AccessServer};
 use allotment_proto::allot::change_access_request::Change;
@@ -14,6 +15,8 @@ use tonic::{Request, Response, Status};
 use super::super::clock::now;
 use super::super::grpc::{CoreService, mismatch, stopping};
 use super::super::replica::View;
+use super::audit::READ_MAX;
+use super::call::expiry_check;
 use super::gate::{Call, denied};
 use super::keeper::{Keys, seal_authority};
 use super::passwords::hash_password;
@@ -50,7 +53,7 @@ impl AccessService {
     }
 
     /// A certificate of the authority that signs.
-    fn sign(
+    pub(super) fn sign(
         &self,
         access: &Access,
         (kind, name): (Kind, String),
@@ -225,19 +228,19 @@ impl AccessService {
         let caller = caller.map_err(|why| Status::unauthenticated(why.to_string()))?;
         let mut view = shown(&caller);
         if let Some(framework) = &request.framework_id {
-            let (role, owner) = self.task(framework, request.task_id.as_deref()).await?;
-            view.own = Some(owner.is_some() && owner.as_deref() == caller.name());
-            view.role = role;
+            let (task, principal) = self.task(framework, request.task_id.as_deref()).await?;
+            view.own = Some(principal.is_some() && principal.as_deref() == caller.name());
+            (view.role, view.app, view.owner) = (task.role, task.app, task.owner);
         }
         Ok(view)
     }
 
-    /// The role of a task and the principal of its framework, as far as anybody remembers.
+    /// What a task belongs to, and the principal of its framework, as far as anybody remembers.
     async fn task(
         &self,
         framework: &str,
         task: Option<&str>,
-    ) -> Result<(Option<String>, Option<String>), Status> {
+    ) -> Result<(TaskFacts, Option<String>), Status> {
         let found = match self.core.ask(Asked::ListFrameworks).await? {
             Reply::Frameworks(all) => all.into_iter().find(|f| f.id == framework),
             _ => return Err(mismatch()),
@@ -253,16 +256,49 @@ impl AccessService {
         } else {
             Ok(Reply::Tasks(Vec::new()))
         };
-        let role = match listed {
-            Ok(Reply::Tasks(tasks)) => tasks.into_iter().next().map(|task| task.role),
+        let known = match listed {
+            // The list also has tasks whose ids only start with this one.
+            Ok(Reply::Tasks(tasks)) => tasks.into_iter().find(|known| Some(&*known.id) == task),
             Ok(_) => return Err(mismatch()),
             // Forgotten, or never heard of.
             Err(_) => None,
         };
+        // The custom executor of the app /a is called like a task of the app /marathon-a.
+        let named = task.filter(|id| known.is_some() || !id.starts_with("marathon-"));
+        let (role, owner) = known.map(|known| (known.role, known.owner)).unzip();
         let one = |roles: &Vec<String>| (roles.len() == 1).then(|| roles[0].clone());
-        let role = role.or_else(|| one(&found.as_ref()?.roles));
-        Ok((role, found.and_then(|framework| framework.principal)))
+        let facts = TaskFacts {
+            role: role.or_else(|| one(&found.as_ref()?.roles)),
+            app: named.and_then(allotment_security::teams::app_of_task),
+            owner: owner.flatten(),
+        };
+        Ok((facts, found.and_then(|framework| framework.principal)))
     }
+
+    /// The agent or framework that sent a request, if it has a certificate.
+    fn component<T>(&self, request: &Request<T>) -> Result<Option<Caller>, Status> {
+        let published = self.security.published();
+        let Certified::Somebody(identity) = &peer(request)?.certified else {
+            return match published.access.takes_anybody() {
+                true => Ok(None),
+                false => Err(Status::unauthenticated(
+                    "only agents and frameworks of this cluster may make this call",
+                )),
+            };
+        };
+        let caller = published.access.certified(identity).map_err(denied)?;
+        if identity.kind == Kind::User && !published.access.takes_anybody() {
+            let may = caller.may(Right::Administer, Object::Cluster);
+            may.map_err(denied)?;
+        }
+        Ok(Some(caller))
+    }
+}
+
+struct TaskFacts {
+    role: Option<String>,
+    app: Option<String>,
+    owner: Option<String>,
 }
 
 fn shown(caller: &Caller) -> allot::CallerView {
@@ -329,7 +365,7 @@ impl AccessApi for AccessService {
         let (kind, name) = self.core.update(redeem).await?;
         let name = name.map_or_else(|| name_of(asked.name.as_deref(), kind), Ok)?;
         let published = self.security.published();
-        let who = (kind, name);
+        let who = (kind, published.access.certificate_name(&name));
         let mut enrolled = self.sign(
             &published.access,
             who.clone(),
@@ -378,7 +414,8 @@ impl AccessApi for AccessService {
         } else {
             Vec::new()
         };
-        let mut view = view(&published.access, clear);
+        let masters = self.view.borrow().masters.join(",");
+        let mut view = view(&published.access, clear, &masters);
         view.holders = self.holders(&published.access).await?;
         Ok(Response::new(view))
     }
@@ -389,7 +426,7 @@ impl AccessApi for AccessService {
     ) -> Result<Response<allot::ChangeAccessResponse>, Status> {
         let call = Call::of(&request);
         let change = request.into_inner().change;
-        let change =
+        let mut change =
             change.ok_or_else(|| Status::invalid_argument("the request names no change"))?;
         call.about(about(&change));
         self.core.open()?;
@@ -406,21 +443,19 @@ impl AccessApi for AccessService {
             let certified = self.authority()?.is_certified_by(&chain, now());
             certified.map_err(|error| Status::invalid_argument(error.to_string()))?;
         }
-        let fresh = self.fresh(&change).await?;
+        let mut fresh = self.fresh(&change).await?;
+        if let Change::TrustIssuer(trust) = &mut change {
+            let sealed = self.prepare_trust(trust).await;
+            fresh.client_secret = sealed.map_err(Status::failed_precondition)?;
+        }
         let census = self.census_for(&change).await?;
         let by = call.caller.to_string();
         let token = fresh.token.clone();
         let done: Done = self
             .core
             .update(|access| {
-                let fresh = Fresh {
-                    token: fresh.token.clone(),
-                    password: fresh.password.clone(),
-                    authority: fresh.authority.clone(),
-                    clear: fresh.clear.clone(),
-                };
                 super::rotation::prepare(access, &change, &census)?;
-                let done = access.change(change.clone(), &by, now(), fresh);
+                let done = access.change(change.clone(), &by, now(), fresh.clone());
                 Ok((done.map_err(Status::failed_precondition)?, true))
             })
             .await?;
@@ -437,29 +472,20 @@ impl AccessApi for AccessService {
         request: Request<allot::IdentifyRequest>,
     ) -> Result<Response<Self::IdentifyStream>, Status> {
         self.core.open()?;
-        let published = self.security.published();
-        if !published.access.takes_anybody() {
-            let Certified::Somebody(identity) = &peer(&request)?.certified else {
-                return Err(Status::unauthenticated(
-                    "only who serves in this cluster may ask that",
-                ));
-            };
-            let caller = published.access.certified(identity).map_err(denied)?;
-            if identity.kind == Kind::User {
-                caller
-                    .may(Right::Administer, Object::Cluster)
-                    .map_err(denied)?;
-            }
-        }
+        self.component(&request)?;
         let asker = peer(&request).map(|peer| peer.certified.clone());
         let mut request = request.into_inner();
         if let Ok(Certified::Somebody(asker)) = asker {
-            request = self.security.vouchers.redeem(now(), &asker.name, request);
+            request = self
+                .security
+                .vouchers
+                .redeem(now(), asker.principal(), request);
         }
-        let first = self.identified(&request).await?;
-        let (news, stream) = mpsc::channel(NEWS_MAX);
+        // Before the first answer, so that a change during it is not missed.
         let mut sees = self.security.table.clone();
         sees.mark_unchanged();
+        let first = self.identified(&request).await?;
+        let (news, stream) = mpsc::channel(NEWS_MAX);
         let service = self.clone();
         tokio::spawn(async move {
             let mut last = first.clone();
@@ -469,6 +495,7 @@ impl AccessApi for AccessService {
             loop {
                 tokio::select! {
                     () = news.closed() => return,
+                    () = expiry_check(request.authorization.as_deref()) => {}
                     changed = sees.changed() => if changed.is_err() {
                         let _ = news.send(Err(stopping())).await;
                         return;
@@ -488,6 +515,61 @@ impl AccessApi for AccessService {
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    type LoginStream = ReceiverStream<Result<allot::LoginStep, Status>>;
+
+    async fn login(
+        &self,
+        request: Request<allot::LoginRequest>,
+    ) -> Result<Response<Self::LoginStream>, Status> {
+        let from = peer(&request)?.address.to_string();
+        let steps = self.device_login(request.into_inner(), from).await?;
+        Ok(Response::new(steps))
+    }
+
+    async fn record_audit(
+        &self,
+        request: Request<allot::AuditRecords>,
+    ) -> Result<Response<allot::RecordAuditResponse>, Status> {
+        let component = self.component(&request)?;
+        let component = component.map_or_else(|| "anonymous".to_owned(), |c| c.to_string());
+        let records = request.into_inner().records;
+        if records.len() > BATCH_MAX {
+            let why = format!(
+                "{} records in one call; send at most {BATCH_MAX}",
+                records.len()
+            );
+            return Err(Status::invalid_argument(why));
+        }
+        for record in records {
+            let time = time_of(&record, now());
+            self.security.audit.write_for(&component, time, record);
+        }
+        Ok(Response::new(allot::RecordAuditResponse {}))
+    }
+
+    async fn read_audit(
+        &self,
+        request: Request<allot::ReadAuditRequest>,
+    ) -> Result<Response<allot::AuditRecords>, Status> {
+        let (asked, audit) = (request.into_inner(), self.security.audit.clone());
+        if !self.security.published().access.is_secured() {
+            return Err(Status::failed_precondition(
+                "only a secured cluster keeps an audit log; see `allot secure begin`",
+            ));
+        }
+        if asked.limit > READ_MAX {
+            return Err(Status::invalid_argument(format!(
+                "the limit is {}; use at most {READ_MAX}, or read audit.log on the masters",
+                asked.limit
+            )));
+        }
+        let read = tokio::task::spawn_blocking(move || audit.read(&asked)).await;
+        let records = read.unwrap_or_else(|died| Err(died.into()));
+        let records =
+            records.map_err(|error| Status::internal(format!("cannot read audit.log: {error}")))?;
+        Ok(Response::new(allot::AuditRecords { records }))
     }
 
     async fn who_am_i(
@@ -524,11 +606,16 @@ fn about(change: &Change) -> String {
         Change::ForgetHolder(name) => named("forget holder", name),
         Change::TrustIssuer(trust) => named("trust", &trust.issuer),
         Change::ForgetIssuer(issuer) => named("forget", issuer),
+        Change::AddTeam(to) => named("team", &format!("{} add {}", to.team, to.members.join(" "))),
+        Change::RemoveTeam(of) => named(
+            "team",
+            &format!("{} remove {}", of.team, of.members.join(" ")),
+        ),
     }
 }
 
 /// The table for people: no secret, no hash.
-fn view(access: &Access, clear: Vec<allot::ClearView>) -> allot::AccessView {
+fn view(access: &Access, clear: Vec<allot::ClearView>, masters: &str) -> allot::AccessView {
     #[expect(clippy::cast_precision_loss, reason = "seconds stay far below 2^53")]
     let seconds = |seconds: u64| seconds as f64;
     let authorities = access.authorities();
@@ -556,9 +643,23 @@ fn view(access: &Access, clear: Vec<allot::ClearView>) -> allot::AccessView {
             signs: at == 0,
             made_at: seconds(a.made_at),
         });
+    let fingerprint = authorities.first().map(access::fingerprint);
+    let issuers = access.issuers().iter().map(|issuer| {
+        let options = access::jwt::options(issuer);
+        let login = fingerprint.as_ref().filter(|_| options.client_id.is_some());
+        allot::IssuerView {
+            issuer: issuer.issuer.clone(),
+            audience: issuer.audience.clone(),
+            name_claim: options.name_claim().to_owned(),
+            client_id: options.client_id.clone(),
+            login: login.map(|fingerprint| format!("{fingerprint}@{masters}")),
+        }
+    });
     allot::AccessView {
+        teams: access.teams().to_vec(),
+        issuers: issuers.collect(),
         secured: access.is_secured(),
-        fingerprint: authorities.first().map(access::fingerprint),
+        fingerprint,
         principals: principals.collect(),
         tokens: tokens.collect(),
         authorities: shown.collect(),

@@ -4,19 +4,99 @@
 //! call. A call that needs a right which he lacks goes on with the sentence in it, and the core
 //! rejects it. And a stream ends when whoever opened it is not let in any more.
 
-use std::sync::Arc;
-
+use allotment_proto::mesos::FrameworkInfo;
 use allotment_proto::mesos::offer::operation::Type as Operation;
-use allotment_proto::mesos::{CommandInfo, FrameworkInfo};
 use allotment_proto::scheduler;
-use allotment_security::{Caller, Denied, Identity, Kind, Object, Right};
-use tokio::sync::watch;
+use allotment_security::{Caller, Denied, Kind, Object, Right};
 
-use super::Published;
-use crate::access::Access;
+use super::gate::Call;
 
-/// A call as the core may hear it.
-pub(in super::super) fn checked(caller: &Caller, mut call: scheduler::Call) -> scheduler::Call {
+/// A call as the core may hear it, by the caller's current permissions. Changes and denials go to
+/// the audit log.
+pub(in super::super) fn admit(stream: &Call, call: scheduler::Call) -> scheduler::Call {
+    stream.with_current(|caller| {
+        let call = checked(caller, call);
+        // The launches of a shared framework follow from requests that it has audited itself.
+        let is_shared =
+            caller.kind() != Some(Kind::User) && caller.can(Right::Run, Object::Cluster);
+        let is_audited = call.denied.is_some() || !is_shared || call.subscribe.is_some();
+        if caller.is_limited() && is_audited {
+            for object in objects(&call) {
+                let outcome = call.denied.as_ref().map(|why| format!("denied: {why}"));
+                let name = format!("Scheduler/{}", call.r#type().as_str_name());
+                stream.record(name, object, outcome.unwrap_or_else(|| "ok".to_owned()));
+            }
+        }
+        call
+    })
+}
+
+/// What a call changes. Nothing, if it only declines offers or acknowledges.
+fn objects(call: &scheduler::Call) -> Vec<String> {
+    let subscribe = call.subscribe.iter().map(|call| &call.framework_info);
+    let described = subscribe.chain(
+        call.update_framework
+            .iter()
+            .map(|call| &call.framework_info),
+    );
+    let mut objects: Vec<String> = described
+        .map(|info| {
+            format!(
+                "framework {} in {} as {}",
+                info.name,
+                roles(info).join(","),
+                info.user
+            )
+        })
+        .collect();
+    for operation in call.accept.iter().flat_map(|accept| &accept.operations) {
+        let single = operation
+            .launch
+            .iter()
+            .flat_map(|launch| &launch.task_infos);
+        let grouped = operation
+            .launch_group
+            .iter()
+            .flat_map(|group| &group.task_group.tasks);
+        objects.extend(
+            single
+                .chain(grouped)
+                .map(|task| format!("task {}", task.task_id.value)),
+        );
+        if !matches!(
+            operation.r#type(),
+            Operation::Launch | Operation::LaunchGroup
+        ) {
+            objects.push(format!("operation {}", operation.r#type().as_str_name()));
+        }
+    }
+    objects.extend(
+        call.kill
+            .iter()
+            .map(|kill| format!("task {}", kill.task_id.value)),
+    );
+    if call.r#type() == scheduler::call::Type::Teardown {
+        objects.extend(
+            call.framework_id
+                .iter()
+                .map(|id| format!("framework {}", id.value)),
+        );
+    }
+    objects
+}
+
+/// The roles that a framework subscribes to; `*` if it names none in the old way or the new.
+fn roles(info: &FrameworkInfo) -> Vec<&str> {
+    use allotment_proto::mesos::framework_info::capability::Type;
+    let is_multi_role = info
+        .capabilities
+        .iter()
+        .any(|c| c.r#type() == Type::MultiRole);
+    let old = (info.role.is_some() || !is_multi_role && info.roles.is_empty()).then(|| info.role());
+    info.roles.iter().map(String::as_str).chain(old).collect()
+}
+
+fn checked(caller: &Caller, mut call: scheduler::Call) -> scheduler::Call {
     call.denied = None;
     if caller.is_limited() {
         let checked = check(caller, &mut call);
@@ -49,10 +129,10 @@ fn check(caller: &Caller, call: &mut scheduler::Call) -> Result<(), Denied> {
             .chain(executor);
         let commands = tasks().filter_map(|task| task.command.as_ref());
         let commands = commands.chain(executors.filter_map(|executor| executor.command.as_ref()));
-        for CommandInfo { user, .. } in commands {
-            if let Some(user) = user {
-                caller.may_run_as(user)?;
-            }
+        // A command that names no user has the framework's, which was checked when it subscribed.
+        let unnamed = FrameworkInfo::default();
+        for user in commands.filter_map(|command| command.effective_host_user(&unnamed)) {
+            caller.may_run_as(user)?;
         }
     }
     Ok(())
@@ -71,50 +151,31 @@ fn describes(caller: &Caller, info: &mut FrameworkInfo) -> Result<(), Denied> {
         }
         info.principal = Some(name.to_owned());
     }
-    let old = info.role.iter().filter(|_| info.roles.is_empty());
-    for role in info.roles.iter().chain(old) {
+    for role in roles(info) {
         caller.may(Right::Run, Object::Role(role))?;
     }
     caller.may_run_as(&info.user)
 }
 
-impl Access {
-    /// The same caller, by the table of now.
-    fn again(&self, caller: &Caller) -> Result<Caller, Denied> {
-        let (Some(kind), Some(name)) = (caller.kind(), caller.name()) else {
-            return Ok(self.anonymous());
-        };
-        self.certified(&Identity {
-            cluster: String::new(),
-            kind,
-            name: name.to_owned(),
-        })
-    }
-}
+/// What a framework was allowed when it subscribed, and must stay allowed while it is connected.
+#[derive(Debug, Default)]
+pub(in super::super) struct Subscription(std::sync::Mutex<Option<FrameworkInfo>>);
 
-/// Returns when somebody who opened a stream would not be let in any more.
-pub(in super::super) async fn shut_out(
-    caller: Caller,
-    mut table: watch::Receiver<Arc<Published>>,
-    needs: Option<(Right, Object<'static>)>,
-) {
-    loop {
-        {
-            let published = Arc::clone(&table.borrow_and_update());
-            let goes_on = match published.access.again(&caller) {
-                Err(_) => false,
-                Ok(_) if caller.kind() == Some(Kind::Agent) => true,
-                // Whoever said nothing before the cluster was secured is not thrown out by that.
-                Ok(now) => needs.is_none_or(|(right, object)| now.can(right, object)),
-            };
-            if !goes_on {
-                return;
-            }
+impl Subscription {
+    /// Notes the description in a call that was admitted.
+    pub(in super::super) fn note(&self, call: &scheduler::Call) {
+        let subscribe = call.subscribe.as_ref().map(|call| &call.framework_info);
+        let info = subscribe.or_else(|| Some(&call.update_framework.as_ref()?.framework_info));
+        if let (Some(info), None, Ok(mut noted)) = (info, &call.denied, self.0.lock()) {
+            *noted = Some(info.clone());
         }
-        if table.changed().await.is_err() {
-            // The master stops, and says so by itself.
-            std::future::pending::<()>().await;
-        }
+    }
+
+    /// Whether the caller could still subscribe in the same way.
+    pub(in super::super) fn allows(&self, caller: &Caller) -> Result<(), Denied> {
+        caller.may(Right::Run, Object::Something)?;
+        let noted = self.0.lock().ok().and_then(|noted| noted.clone());
+        noted.map_or(Ok(()), |mut info| describes(caller, &mut info))
     }
 }
 
@@ -168,9 +229,9 @@ mod tests {
     #[test]
     fn a_task_of_another_user_is_rejected_with_its_call() {
         let task = mesos::TaskInfo {
-            command: Some(CommandInfo {
+            command: Some(mesos::CommandInfo {
                 user: Some("root".to_owned()),
-                ..CommandInfo::default()
+                ..mesos::CommandInfo::default()
             }),
             ..mesos::TaskInfo::default()
         };

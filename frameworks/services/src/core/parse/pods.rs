@@ -84,6 +84,7 @@ pub(super) fn read(
         id: id.clone().unwrap_or_else(AppId::nameless),
         accepted_resource_roles: super::read_accepted_roles(&mut placement, id.as_ref(), role, p),
         args: None,
+        host_user: None,
         backoff_factor: super::read_backoff_factor(&mut backoff, p),
         backoff_seconds: seconds(&mut backoff, "backoff", 1.0, p),
         check: None,

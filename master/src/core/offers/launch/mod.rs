@@ -263,6 +263,7 @@ impl Core {
             unacknowledged: false,
             kill: None,
             described: len,
+            owner: allotment_proto::policy::owner(&info).map(Into::into),
             policy,
         };
         framework.tasks.insert(task_id, task);

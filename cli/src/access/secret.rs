@@ -1,0 +1,146 @@
+//! `allot secret`: secrets that the masters replicate and encrypt.
+
+use std::fs::File;
+use std::io::{IsTerminal as _, Read};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use allotment_proto::allot::secrets_client::SecretsClient;
+use allotment_proto::allot::{PutSecretRequest, SecretPath, SecretView};
+use allotment_security::private;
+
+use crate::context::Context;
+use crate::exit::Failure;
+use crate::output::{self, Cell, Row, Watch};
+
+const VALUE_MAX: usize = 64 * 1024;
+
+/// Arguments of `allot secret`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Create or replace a secret, byte for byte
+    ///
+    /// Example: `allot secret set /eng/db-password --file password.txt`
+    Set {
+        /// The secret's path, which is also the scope of its permissions
+        path: String,
+        /// Read the value from this file [default: standard input, or a prompt on a terminal]
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
+    /// Print a secret's value
+    ///
+    /// Example: `allot secret get /eng/db-password`
+    Get {
+        /// The secret's path
+        path: String,
+    },
+    /// List the secrets that you may see, without their values
+    ///
+    /// Example: `allot secret list /eng`
+    #[command(visible_alias = "ls")]
+    List {
+        /// List only this path and those below it
+        #[arg(default_value = "/")]
+        path: String,
+        #[command(flatten)]
+        watch: Watch,
+    },
+    /// Delete a secret; running tasks keep their copy
+    ///
+    /// Example: `allot secret rm /eng/db-password`
+    Rm {
+        /// The secret's path
+        path: String,
+    },
+}
+
+fn read_value(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
+    let bounded = |source: &mut dyn Read| {
+        let mut value = Vec::new();
+        source
+            .take(VALUE_MAX as u64 + 1)
+            .read_to_end(&mut value)
+            .map(|_| value)
+    };
+    let value = match file {
+        Some(file) => File::open(file).and_then(|mut file| bounded(&mut file)),
+        None if std::io::stdin().is_terminal() => {
+            let terminal = console::Term::stderr();
+            let typed = terminal
+                .write_str("Value: ")
+                .and_then(|()| terminal.read_secure_line());
+            typed.map(String::into_bytes)
+        }
+        None => bounded(&mut std::io::stdin()),
+    };
+    let source = file.map_or_else(|| "standard input".into(), Path::to_string_lossy);
+    match value {
+        Err(error) => Err(format!("cannot read the secret from {source}: {error}")),
+        Ok(value) if value.is_empty() => Err(format!("{source} is empty; give the secret's value")),
+        Ok(value) if value.len() > VALUE_MAX => Err(format!(
+            "{source} has more than {VALUE_MAX} bytes; store a key for the data instead"
+        )),
+        Ok(value) => Ok(value),
+    }
+    .map_err(Failure::Usage)
+}
+
+/// Runs the command.
+pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+    let client = async || {
+        let client = SecretsClient::new(ctx.leader().await?);
+        anyhow::Ok(client.max_decoding_message_size(allotment_proto::ANSWER_LEN_MAX))
+    };
+    let refused = |status| ctx.refused(&status);
+    match args.command {
+        Command::Set { path, file } => {
+            let value = read_value(file.as_deref())?.into();
+            let stored = client().await?.put(PutSecretRequest { path, value }).await;
+            let stored = stored.map_err(refused)?.into_inner();
+            output::line(&format!("secret {} is set", stored.path))?;
+        }
+        Command::Get { path } => {
+            let found = client()
+                .await?
+                .get(SecretPath { path })
+                .await
+                .map_err(refused)?;
+            private::restrict_stdout();
+            output::bytes(&found.into_inner().value)?;
+        }
+        Command::List { path, watch } => {
+            let secrets = async || {
+                let path = path.clone();
+                let listed = client().await?.list(SecretPath { path }).await;
+                Ok(listed.map_err(refused)?.into_inner().secrets)
+            };
+            output::listing(ctx.output, watch, secrets).await?;
+        }
+        Command::Rm { path } => {
+            let asked = SecretPath { path: path.clone() };
+            client().await?.delete(asked).await.map_err(refused)?;
+            output::line(&format!("secret {path} is deleted"))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Row for SecretView {
+    const COLUMNS: &'static [&'static str] = &["PATH", ">BYTES", "CHANGED", "BY"];
+
+    fn cells(&self) -> Vec<Cell> {
+        vec![
+            self.path.as_str().into(),
+            self.size_bytes.to_string().into(),
+            output::clock(self.changed_at).into(),
+            self.changed_by.as_str().into(),
+        ]
+    }
+}

@@ -1,0 +1,79 @@
+//! Reads the secrets that the masters store, for frameworks that put them into tasks.
+
+use std::time::Duration;
+
+use allotment_proto::allot::SecretPath;
+use allotment_proto::allot::secrets_client::SecretsClient;
+use allotment_security::Credentials;
+use bytes::Bytes;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::enroll::leader_among;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A client of the leading master's secrets, which keeps its connection.
+#[derive(Debug)]
+pub struct SecretReader {
+    credentials: Credentials,
+    masters: Vec<String>,
+    leader: Option<Channel>,
+}
+
+impl SecretReader {
+    /// Connects at the first read.
+    pub const fn new(credentials: Credentials, masters: Vec<String>) -> Self {
+        Self {
+            credentials,
+            masters,
+            leader: None,
+        }
+    }
+
+    /// The secret's value, or `None` if the masters have none that this process may read.
+    ///
+    /// # Errors
+    /// No master leads, or the secret cannot be decrypted.
+    pub async fn read(&mut self, path: &str) -> Result<Option<Bytes>, String> {
+        let was_connected = self.leader.is_some();
+        let mut read = self.ask(path).await;
+        if was_connected && self.leader.is_none() {
+            read = self.ask(path).await;
+        }
+        read.map_err(|status| status.message().to_owned())
+    }
+
+    async fn ask(&mut self, path: &str) -> Result<Option<Bytes>, Status> {
+        let asking = async {
+            let leader = match self.leader.take() {
+                Some(leader) => leader,
+                None => {
+                    let known = self.credentials.material().map(|held| held.masters);
+                    let masters = [known.unwrap_or_default(), self.masters.clone()].concat();
+                    let found = leader_among(&self.credentials, &masters).await;
+                    found.map_err(Status::unavailable)?.channel
+                }
+            };
+            let path = path.to_owned();
+            let mut client = SecretsClient::new(leader.clone());
+            let value = match client.get(SecretPath { path }).await {
+                Ok(found) => Some(found.into_inner().value),
+                Err(status) if is_absent(&status) => None,
+                Err(status) => return Err(status),
+            };
+            self.leader = Some(leader);
+            Ok(value)
+        };
+        let answer = tokio::time::timeout(TIMEOUT, asking).await;
+        answer.map_err(|_| Status::unavailable("the leading master does not respond"))?
+    }
+}
+
+/// Older masters have no secrets, and file names can be invalid as paths.
+fn is_absent(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::NotFound | Code::PermissionDenied | Code::InvalidArgument | Code::Unimplemented
+    )
+}

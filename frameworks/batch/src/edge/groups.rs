@@ -1,0 +1,95 @@
+//! The accounting groups of a submission. A team's member may charge jobs to their own teams only,
+//! and cannot avoid the team's quota by naming no group.
+
+use std::collections::BTreeSet;
+
+use allotment_proto::allot::{JobSpec, SubmitJobsRequest};
+use tonic::Status;
+
+use super::rights::Asker;
+use super::serve::Server;
+
+const NICE: &str = "nice-user.";
+
+fn specs(request: &mut SubmitJobsRequest) -> impl Iterator<Item = &mut JobSpec> {
+    request.clusters.iter_mut().flat_map(|cluster| {
+        let changes = cluster
+            .procs
+            .iter_mut()
+            .filter_map(|run| run.changes.as_mut());
+        changes.chain([&mut cluster.template])
+    })
+}
+
+/// Puts an account that names only a user, and perhaps `nice_user`, into the team's group.
+fn within(team: &str, account: &str) -> String {
+    let user = account.strip_prefix(NICE).unwrap_or(account);
+    if user.contains('.') {
+        return account.to_owned();
+    }
+    let nice = &account[..account.len() - user.len()];
+    format!("{nice}{team}.{user}")
+}
+
+impl Server {
+    /// Gives jobs without a group that of the caller's first team, and checks all groups.
+    pub(super) async fn settle_groups(
+        &self,
+        asker: &Asker,
+        request: &mut SubmitJobsRequest,
+    ) -> Result<(), Status> {
+        let mut teams: Vec<String> = asker.confined_to();
+        if !teams.is_empty() {
+            let configured = self.inspect(move |core| {
+                let groups = teams.iter().map(|role| role.replace('/', "."));
+                groups
+                    .filter(|group| core.team_of(&format!("{group}.")).is_some())
+                    .collect()
+            });
+            teams = configured.await?;
+        }
+        if let Some(team) = teams.first() {
+            // The part after the last dot is the user.
+            let user = asker.name().unwrap_or_default().replace('.', "_");
+            for cluster in &mut request.clusters {
+                cluster
+                    .template
+                    .accounting_group
+                    .get_or_insert_with(|| user.clone());
+            }
+            for account in specs(request).filter_map(|spec| spec.accounting_group.as_mut()) {
+                *account = within(team, account);
+            }
+        }
+        let accounts = specs(request).filter_map(|spec| spec.accounting_group.clone());
+        let accounts: BTreeSet<String> = accounts.collect();
+        if accounts.is_empty() {
+            return Ok(());
+        }
+        let roles = self.inspect(move |core| {
+            let with_role = |account: String| (core.team_of(&account), account);
+            accounts.into_iter().map(with_role).collect::<Vec<_>>()
+        });
+        roles.await?.iter().try_for_each(|(role, account)| match role {
+            Some(role) => asker.runs_in(role.as_str()),
+            None if teams.is_empty() => Ok(()),
+            None => Err(Status::permission_denied(format!(
+                "the account {account:.200} is in none of your teams; set accounting_group to one of \
+                 {}, or leave it out",
+                teams.join(", ")
+            ))),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_account_without_a_group_is_moved_into_the_team() {
+        assert_eq!(within("eng", "user1"), "eng.user1");
+        assert_eq!(within("eng", "nice-user.user1"), "nice-user.eng.user1");
+        assert_eq!(within("eng", "data.user1"), "data.user1");
+    }
+}
