@@ -86,10 +86,13 @@ if command -v cargo-deny >/dev/null; then
 fi
 
 step "tests"
+# The tests of teams need several Unix users.
+skip=()
+[ "$(id -u)" = 0 ] || skip=(-- --skip teams::as_root)
 if command -v cargo-nextest >/dev/null; then
-    cargo nextest run --workspace --no-fail-fast
+    cargo nextest run --workspace --no-fail-fast "${skip[@]}"
 else
-    cargo test --workspace --no-fail-fast
+    cargo test --workspace --no-fail-fast "${skip[@]}"
 fi
 
 step "isolation on cgroup v2, in a virtual machine"

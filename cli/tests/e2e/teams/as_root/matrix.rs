@@ -1,0 +1,302 @@
+//! Every route and RPC against four callers. `matrix.txt` has the rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use allotment_security::credentials::Material;
+use allotment_security::{Credentials, Kind};
+use http_body_util::{BodyExt as _, Full};
+use serde_json::json;
+use tonic::codegen::Service as _;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
+
+use super::super::{OTHER, OWNER, Site};
+use crate::common::{DEADLINE, eventually};
+
+const CALLERS: [&str; 4] = ["anonymous", "owner", "other team", "operator"];
+
+struct Row {
+    component: &'static str,
+    expected: [&'static str; 4],
+    /// An HTTP method, or `RPC`.
+    method: &'static str,
+    target: &'static str,
+    body: &'static str,
+}
+
+fn rows() -> Vec<Row> {
+    let (mut rows, mut component) = (Vec::new(), "");
+    for line in include_str!("matrix.txt").lines() {
+        if let Some(name) = line.strip_prefix('[') {
+            component = name.trim_end_matches(']');
+        } else if !line.is_empty() && !line.starts_with('#') {
+            let mut rest = line;
+            let [anonymous, owner, other, operator, method, target] = [(); 6].map(|()| {
+                let (word, after) = rest.split_once(' ').unwrap_or((rest, ""));
+                rest = after.trim_start();
+                word
+            });
+            rows.push(Row {
+                component,
+                expected: [anonymous, owner, other, operator],
+                method,
+                target,
+                body: rest,
+            });
+        }
+    }
+    rows
+}
+
+/// Replaces each `{name=value}` with `{name}`, or with its value.
+fn expand(target: &str, with_values: bool) -> String {
+    let mut parts = target.split('{');
+    let first = parts.next().unwrap().to_owned();
+    parts.fold(first, |done, part| {
+        let (inside, after) = part.split_once('}').unwrap();
+        let (name, value) = inside.split_once('=').unwrap();
+        match with_values {
+            true => format!("{done}{value}{after}"),
+            false => format!("{done}{{{name}}}{after}"),
+        }
+    })
+}
+
+/// The source below a path of the repository, without unit tests.
+fn source(path: &Path) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path);
+    if path.is_dir() {
+        let entries = std::fs::read_dir(path).unwrap();
+        return entries
+            .map(|entry| source(&entry.unwrap().path()))
+            .collect();
+    }
+    let text = std::fs::read_to_string(path).unwrap();
+    text.split("#[cfg(test)]").next().unwrap().to_owned()
+}
+
+#[test]
+fn every_route_and_rpc_has_a_row() {
+    let rows = rows();
+    let routes = |component: &str| -> BTreeSet<(String, &str)> {
+        let own = rows.iter().filter(|row| row.component == component);
+        let path = |row: &Row| expand(row.target.split('?').next().unwrap(), false);
+        own.map(|row| (path(row), row.method)).collect()
+    };
+    let mut missing = allotment_proto::json::methods();
+    assert!(missing.len() > 50);
+    missing.retain(|method| !rows.iter().any(|row| row.target == method));
+
+    for (component, directory) in [
+        ("master", "master/src"),
+        ("master", "page/src"),
+        ("agent", "agent/src"),
+        ("batch", "frameworks/batch/src"),
+    ] {
+        let (text, routes) = (source(directory.as_ref()), routes(component));
+        assert!(text.contains(".route("));
+        for call in text.split(".route(").skip(1) {
+            // A path in a variable has its rows under the literals that are checked below.
+            let start = call.trim_start().trim_start_matches("&format!(");
+            let Some(path) = start
+                .strip_prefix('"')
+                .and_then(|rest| rest.split('"').next())
+            else {
+                continue;
+            };
+            let path = path.replace("{prefix}", "/files").replace("{suffix}", "");
+            if !routes.iter().any(|(known, _)| *known == path) {
+                missing.push(format!("{component} {path}"));
+            }
+        }
+    }
+
+    let (mut path, services) = ("", routes("services"));
+    for line in source("frameworks/services/src/edge/api.raml".as_ref()).lines() {
+        let key = line.trim().trim_end_matches(':');
+        if line.starts_with('/') {
+            path = key.to_owned().leak();
+        } else if ["get", "post", "put", "patch", "delete"].contains(&key)
+            && !services.contains(&(path.to_owned(), &key.to_uppercase()))
+        {
+            missing.push(format!("services {key} {path}"));
+        }
+    }
+
+    // These match paths themselves: every literal segment in a pattern must be in some row.
+    for (component, file) in [
+        ("services", "frameworks/services/src/core/request.rs"),
+        ("services", "frameworks/services/src/core/request"),
+        ("services", "frameworks/services/src/edge/http.rs"),
+        ("spark", "frameworks/spark/src/core/request.rs"),
+        ("spark", "frameworks/spark/src/edge/http.rs"),
+        ("agent", "agent/src/edge/guard.rs"),
+    ] {
+        let known: String = routes(component)
+            .into_iter()
+            .map(|(path, _)| path)
+            .collect();
+        let text = source(file.as_ref());
+        let arms = text
+            .lines()
+            .filter_map(|line| Some(line.split_once(" =>")?.0.trim()));
+        let arms = arms.filter(|arm| arm.starts_with('(') || arm.starts_with("\"/"));
+        for arm in arms {
+            let pattern = arm.split(" if ").next().unwrap();
+            let literals = pattern.split('"').skip(1).step_by(2);
+            let segments = literals.filter(|word| word.contains(char::is_lowercase));
+            let segments = segments.map(|word| word.trim_start_matches("/allot.v1."));
+            missing.extend(
+                segments
+                    .filter(|word| !known.contains(word))
+                    .map(|word| format!("{component} {word}")),
+            );
+        }
+    }
+    assert!(missing.is_empty(), "matrix.txt has no row for {missing:#?}");
+}
+
+/// What a request came to, in the words of `matrix.txt`, and details for a failure.
+async fn ask(
+    mut channel: Channel,
+    row: &Row,
+    fill: &impl Fn(&str) -> String,
+    reads: bool,
+) -> (&'static str, String) {
+    let (target, text) = (fill(&expand(row.target, true)), fill(row.body));
+    let (request, body) = if row.method == "RPC" {
+        let json = serde_json::from_str(if text.is_empty() { "{}" } else { &text }).unwrap();
+        let message = allotment_proto::json::request_of(&target, &json).expect(&target);
+        let len = u32::try_from(message.len()).unwrap().to_be_bytes();
+        let request = http::Request::post(format!("/allot.v1.{target}"));
+        let request = request.header("content-type", "application/grpc");
+        (request, [&[0], &len[..], &message].concat())
+    } else {
+        let request = http::Request::builder().method(row.method).uri(target);
+        (
+            request.header("content-type", "application/json"),
+            text.into_bytes(),
+        )
+    };
+    let body = tonic::body::Body::new(Full::new(bytes::Bytes::from(body)));
+    std::future::poll_fn(|context| channel.poll_ready(context))
+        .await
+        .unwrap();
+    let response = channel.call(request.body(body).unwrap()).await.unwrap();
+    let status = Status::from_header_map(response.headers());
+    let details = format!("HTTP {} {status:?}", response.status());
+    let outcome = match (
+        response.status().as_u16(),
+        status.as_ref().map(Status::code),
+    ) {
+        (401, _) | (_, Some(Code::Unauthenticated)) => "401",
+        (403, _) | (_, Some(Code::PermissionDenied)) => "403",
+        (405 | 500.., _) | (_, Some(Code::Internal | Code::Unimplemented | Code::Unavailable)) => {
+            "error"
+        }
+        _ if !reads => "yes",
+        _ => {
+            let body = response.into_body().collect().await.unwrap().to_bytes();
+            let body = String::from_utf8_lossy(&body).into_owned();
+            return (
+                if body.contains("widget") {
+                    "sees"
+                } else {
+                    "hidden"
+                },
+                body,
+            );
+        }
+    };
+    (outcome, details)
+}
+
+#[test]
+fn every_row_holds_on_a_secured_cluster() {
+    let mut site = Site::start();
+    let token = site.cluster.token(&["token", "add", "program", "spark"]);
+    let spark = site.cluster.start_role("spark", &["--join", &token]);
+    let operator = site.cluster.person("user3", &["operate"]);
+    site.set_secret(OWNER, "/alpha/widget", "value").ok();
+    site.add_app(OWNER, json!({"id": "/alpha/widget", "cmd": "sleep 1000"}))
+        .ok();
+    let stuck = json!({"id": "/alpha/widget-stuck", "cmd": "true", "constraints": [["hostname", "IS", "none"]]});
+    site.add_app(OWNER, stuck).ok();
+    site.by(OWNER, &["job", "run", "--", "/bin/sleep", "1000"])
+        .ok();
+    let task = site.running(OWNER, "alpha_widget.");
+    let [second, third] = ["second", "third"].map(|name| {
+        site.add_app(
+            OWNER,
+            json!({"id": format!("/alpha/{name}"), "cmd": "sleep 1000"}),
+        )
+        .ok();
+        site.running(OWNER, &format!("alpha_{name}"))
+    });
+    let deployment = eventually("Spark serves, and one deployment is left", || {
+        (site.cluster.by_admin(&["spark", "list"]).code == 0).then_some(())?;
+        let (_, open) = site.ask(OWNER, "GET", "/v2/deployments", &json!({}));
+        let open: serde_json::Value = serde_json::from_str(&open).unwrap();
+        (open.as_array().unwrap().len() == 1).then(|| open[0]["id"].clone())
+    });
+    let fill = |text: &str| {
+        let values = [
+            ("$TASK", &task["id"]),
+            ("$SECOND", &second["id"]),
+            ("$THIRD", &third["id"]),
+            ("$FRAMEWORK", &task["framework_id"]),
+            ("$AGENT", &task["agent_id"]),
+            ("$DEPLOYMENT", &deployment),
+        ];
+        let replace = |text: String, (name, value): (&str, &serde_json::Value)| {
+            text.replace(name, value.as_str().unwrap())
+        };
+        values.into_iter().fold(text.to_owned(), replace)
+    };
+    let anonymous = Material {
+        roots: Material::read(&operator).unwrap().roots,
+        ..Material::default()
+    };
+    let read = |file: &Path| Credentials::read(file).unwrap();
+    let callers = [
+        Credentials::new(anonymous).unwrap(),
+        read(&site.credentials(OWNER)),
+        read(&site.credentials(OTHER)),
+        read(&operator),
+    ];
+    let servers = BTreeMap::from([
+        ("master", (site.cluster.url(), Kind::Master)),
+        (
+            "agent",
+            (task["agent_url"].as_str().unwrap().to_owned(), Kind::Agent),
+        ),
+        ("services", (site.services.clone(), Kind::Program)),
+        ("batch", (site.batch.clone(), Kind::Program)),
+        ("spark", (spark, Kind::Program)),
+    ]);
+    let mut wrong = Vec::new();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        for row in rows() {
+            let (url, kind) = &servers[row.component];
+            let endpoint = Endpoint::from_shared(url.clone()).unwrap().timeout(DEADLINE);
+            let endpoint = endpoint.connect_timeout(Duration::from_secs(30));
+            // Denials first, while the object of a destructive request still exists.
+            for at in [0, 2, 1, 3] {
+                let channel = callers[at].connect(&endpoint, *kind).await.unwrap();
+                let expected = row.expected[at];
+                let reads = ["sees", "hidden"].contains(&expected);
+                let (outcome, details) = ask(channel, &row, &fill, reads).await;
+                if outcome != expected {
+                    let Row { component, method, target, .. } = row;
+                    let caller = CALLERS[at];
+                    wrong.push(format!(
+                        "{component} {method} {target} by {caller}: {outcome}, not {expected}: {details:.200}"
+                    ));
+                }
+            }
+        }
+    });
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
