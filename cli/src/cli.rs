@@ -19,11 +19,11 @@ pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) connection: Connection,
 
-    /// Shorten nothing in tables, also where they are wider than the terminal
+    /// Print tables in full, even if they are wider than the terminal
     #[arg(long, global = true, help_heading = COMMON)]
     wide: bool,
 
-    /// How much to log on stderr: error, warn, info, debug, trace, or a filter list
+    /// Set the log level on stderr: error, warn, info, debug, trace, or a filter list
     #[arg(
         long,
         global = true,
@@ -40,49 +40,67 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a master: collect resources, offer them; or look after the masters
+    /// Run a master, or manage the cluster's masters
+    ///
+    /// Example: `allot master --bootstrap --data /var/lib/allot/master`
     Master(roles::master::Args),
-    /// Run an agent: run tasks in containers
+    /// Run an agent, which executes tasks in containers
+    ///
+    /// Example: `allot agent --master http://master1:5050 --resources 'cpus:4;mem:16g'`
     Agent(Box<roles::agent::Args>),
-    /// Run the services framework: Marathon's API over long-running apps
+    /// Run the services framework for long-running apps (Marathon API)
+    ///
+    /// Example: `allot services --master http://master1:5050`
     Services(roles::services::Args),
-    /// Run the batch framework: HTCondor's submit files over a durable queue
+    /// Run the batch framework, a durable job queue for HTCondor submit files
+    ///
+    /// Example: `allot batch --master http://master1:5050 --limit matlab=4`
     Batch(roles::batch::Args),
-    /// Run the Spark framework: Apache Spark's executors as tasks; or look after its applications
+    /// Run the Apache Spark framework, or manage Spark applications
+    ///
+    /// Example: `allot spark --master http://master1:5050 --shared /mnt/shuffle`
     Spark(roles::spark::Args),
-    /// Run a whole cluster in this process
+    /// Run a complete local cluster in one process
+    ///
+    /// Example: `allot local --agents 3`
     Local(local::Args),
-    /// Show the main job on a local cluster
+    /// Run a demonstration on a local cluster
+    ///
+    /// Example: `allot demo --exit`
     Demo(demo::Args),
-    /// Run one task, stream its output, exit with its code
+    /// Run one task, stream its output and exit with its code
     Run(run::Args),
-    /// Long-running apps
+    /// Deploy and manage long-running apps
     App(app::Args),
-    /// The batch queue
+    /// Submit and manage batch jobs
     Job(job::Args),
-    /// The agents of the cluster
+    /// List, drain and manage nodes (agents)
     Node(node::Args),
-    /// The container images of each node
+    /// Manage the container images cached on nodes
     Image(image::Args),
-    /// The frameworks and what they hold
+    /// List and remove frameworks
     Framework(framework::Args),
-    /// The tasks of all frameworks
+    /// Inspect, attach to and kill the tasks of any framework
     Task(task::Args),
-    /// The roles and their shares
+    /// Manage roles, weights, quotas and preemption
     Role(role::Args),
-    /// The cluster at a glance, with keys to go into a task, its log and a shell
+    /// Open an interactive view of the cluster, with task logs and shells
     Top,
     /// Show allocated and used core, memory and GPU hours by role, user and framework
     Usage(usage::Args),
-    /// What happens in the cluster
+    /// Show cluster events
+    ///
+    /// Example: `allot events --follow`
     Events(events::Args),
-    /// Make this machine a part of a secured cluster, or the first one of a new one
+    /// Set up this machine to join a secured cluster, or to start a new one
+    ///
+    /// Example: `allot setup --join token.txt --name node1.example --roles agent`
     Setup(setup::Args),
     /// Log in to a secured cluster
     Login(access::Login),
-    /// Show who you are to the cluster, and what you may do
+    /// Show your identity and permissions
     Whoami,
-    /// Who may do what in a secured cluster
+    /// Manage users and their permissions (access control)
     User(access::User),
     /// Create teams and manage their members
     Team(access::team::Args),
@@ -90,26 +108,36 @@ enum Command {
     Secret(access::secret::Args),
     /// Show who changed what, and which requests were denied
     Audit(access::audit::Args),
-    /// Tokens with which machines, programs and people join
+    /// Manage join tokens for machines, service accounts and users
     Token(access::Token),
-    /// The authority that signs the cluster's certificates
+    /// Manage and rotate the cluster's certificate authority (CA)
     Ca(access::Authority),
-    /// Secure a cluster that is in the clear
+    /// Enable TLS and authentication on a running cluster
     Secure(access::Secure),
-    /// Why something stands as it does
+    /// Explain why an app, job or task is pending or failing
+    ///
+    /// Example: `allot why /web`
     Why(why::Args),
     /// Check this host and the cluster, and print a fix for each problem
     #[command(after_help = doctor::HELP)]
     Doctor,
-    /// Simulate whole clusters on virtual time
+    /// Simulate clusters in virtual time
     Sim(sim::Args),
-    /// Make the commands that HTCondor has, condor_submit and its kin, for the batch queue
+    /// Install HTCondor-compatible commands, such as `condor_submit`, for the batch queue
+    ///
+    /// Example: `allot install-condor ~/.local/bin`
     InstallCondor(condor::Install),
     /// Serve the files of a directory over HTTP
+    ///
+    /// Example: `allot serve --dir public --port 8000`
     Serve(serve::Args),
-    /// Print the manual page
+    /// Print the man page
+    ///
+    /// Example: `allot manual --all man1`
     Manual(manual::Args),
-    /// Print the completion script of a shell
+    /// Print a shell completion script
+    ///
+    /// Example: `allot completions bash`
     Completions(completions::Args),
 }
 

@@ -26,27 +26,27 @@ const DEFAULT_MASTER: &str = "http://127.0.0.1:5050";
 /// Flags that every command takes.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Connection {
-    /// The masters' addresses, separated by commas; any one of them leads to the rest [default:
-    /// http://127.0.0.1:5050]
+    /// Connect to these masters, separated by commas; one is enough to discover the others
+    /// [default: http://127.0.0.1:5050]
     #[arg(long, global = true, help_heading = COMMON, env = "ALLOT_MASTER", value_name = "URL")]
     pub(crate) master: Option<String>,
 
-    /// The services framework's address [default: what the master knows; http://127.0.0.1:8080
-    /// when no master is named and none there knows it]
+    /// Connect to the services framework at this address [default: discovered through the master;
+    /// http://127.0.0.1:8080 if that fails and no master is named]
     #[arg(long, global = true, help_heading = COMMON, env = "ALLOT_SERVICES", value_name = "URL")]
     pub(crate) services: Option<String>,
 
-    /// The batch framework's address [default: what the master knows; http://127.0.0.1:9618 when no
-    /// master is named and none there knows it]
+    /// Connect to the batch framework at this address [default: discovered through the master;
+    /// http://127.0.0.1:9618 if that fails and no master is named]
     #[arg(long, global = true, help_heading = COMMON, env = "ALLOT_BATCH", value_name = "URL")]
     pub(crate) batch: Option<String>,
 
-    /// The file with what you show a secured cluster [default: allot/credentials.pem in
-    /// $XDG_CONFIG_HOME, which is ~/.config unless set; `allot login` makes it]
+    /// Authenticate with this credentials file, which `allot login` creates [default:
+    /// allot/credentials.pem in $XDG_CONFIG_HOME, or in ~/.config]
     #[arg(long, global = true, help_heading = COMMON, env = "ALLOT_CREDENTIALS", value_name = "FILE")]
     pub(crate) credentials: Option<OsString>,
 
-    /// How to print the answer
+    /// Set the output format
     #[arg(
         long,
         short,

@@ -128,8 +128,8 @@ pub(crate) fn token(given: &str) -> Result<Invitation, String> {
 /// How a role joins a secured cluster.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Joining {
-    /// Join a secured cluster with a token of `allot token add`, or a file that holds it; needed once,
-    /// and again if the component was locked out by `allot ca retire`
+    /// Join a secured cluster with a token from `allot token add`, or a file that contains it;
+    /// needed once, and again if `allot ca retire` locked the component out
     #[arg(long, value_name = "TOKEN|FILE", value_parser = token)]
     join: Option<Invitation>,
 }

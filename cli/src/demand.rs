@@ -13,7 +13,7 @@ pub(crate) enum Preemption {
     /// Lend unused guarantees to other roles, and reclaim them by killing tasks
     #[command(after_help = "Example:\n  allot role preemption on --after 10s")]
     On {
-        /// How long a guaranteed task waits before others are killed for it
+        /// Preempt tasks once a guaranteed task has waited this long
         #[arg(long, value_parser = crate::roles::duration, default_value = "30s", value_name = "DURATION")]
         after: Duration,
     },

@@ -28,47 +28,59 @@ use crate::rpc::{self, Peer};
 /// Commands about masters.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// List the masters
+    /// List masters
+    ///
+    /// Example: `allot master list --watch`
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: Watch,
     },
-    /// Note a master that will join, as a learner
+    /// Register a master that will join, initially as a learner (non-voting member)
+    ///
+    /// Example: `allot master add master2:5050`
     Add {
-        /// Where it will serve, host:port
+        /// Address of the new master, as host:port
         address: String,
-        /// Keep it a learner until it is promoted
+        /// Keep it a learner until you promote it
         #[arg(long)]
         learner: bool,
     },
-    /// Remove a master for good; its folder is worth nothing from then on
+    /// Remove a master permanently; its data directory cannot be used again
+    ///
+    /// Example: `allot master remove master2:5050`
     #[command(visible_alias = "rm")]
     Remove {
-        /// Its address or id
+        /// Master address or id
         // Not `master`: that is the flag which names the cluster.
         #[arg(id = "member", value_name = "MASTER")]
         master: String,
     },
-    /// Make a learner vote
+    /// Promote a learner to a voting member
+    ///
+    /// Example: `allot master promote master2:5050`
     Promote {
-        /// Its address or id
+        /// Master address or id
         #[arg(id = "member", value_name = "MASTER")]
         master: String,
     },
-    /// Say whether the cluster is healthy and how many masters may fail (exit code 1: not healthy)
+    /// Check quorum health and show how many masters can fail; exit with 1 if unhealthy
     Check,
-    /// Write the whole registry into a file
+    /// Back up the registry to a file
+    ///
+    /// Example: `allot master backup registry.backup`
     Backup {
-        /// The file; - for standard output
+        /// Write to this file; `-` writes to stdout
         file: PathBuf,
     },
-    /// Make a registry from a backup, for the first master of a new cluster
+    /// Restore the registry from a backup, for the first master of a new cluster
+    ///
+    /// Example: `allot master restore registry.backup --data /var/lib/allot/master`
     Restore {
-        /// The backup
+        /// Read this backup file
         file: PathBuf,
-        /// Folder of the new registry [default: allot/master in $XDG_STATE_HOME, which is
-        /// ~/.local/state unless set]
+        /// Create the registry in this directory [default: allot/master in $XDG_STATE_HOME, or in
+        /// ~/.local/state]
         #[arg(long, value_name = "DIR")]
         data: Option<PathBuf>,
     },

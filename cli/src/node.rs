@@ -25,75 +25,93 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List the agents
+    /// List nodes
+    ///
+    /// Example: `allot node list --watch`
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show one agent
+    /// Show a node
+    ///
+    /// Example: `allot node show node1`
     Show {
-        /// Its id, the beginning of it, or its host name
+        /// Node id, id prefix or host name
         node: String,
     },
-    /// Offer an agent's resources no longer; its tasks go on
+    /// Stop offering a node's resources (cordon); its tasks keep running
+    ///
+    /// Example: `allot node deactivate node1`
     Deactivate {
-        /// Its id, the beginning of it, or its host name
+        /// Node id, id prefix or host name
         node: String,
     },
-    /// Offer an agent's resources again; ends a drain
+    /// Resume offering a node's resources, and cancel any drain
+    ///
+    /// Example: `allot node activate node1`
     Activate {
-        /// Its id, the beginning of it, or its host name
+        /// Node id, id prefix or host name
         node: String,
     },
-    /// Offer an agent's resources no longer and kill its tasks
+    /// Stop offering a node's resources and kill its tasks
+    ///
+    /// Example: `allot node drain node1 --grace 30s`
     Drain {
-        /// Its id, the beginning of it, or its host name
+        /// Node id, id prefix or host name
         node: String,
-        /// The time between SIGTERM and SIGKILL [default: what each task says]
+        /// Wait this long between SIGTERM and SIGKILL [default: each task's own grace period]
         #[arg(long, value_parser = duration, value_name = "DURATION")]
         grace: Option<Duration>,
     },
-    /// Remove an agent that is gone; should it come back, what still runs there is killed
+    /// Remove a lost node; if it returns, its remaining tasks are killed
+    ///
+    /// Example: `allot node remove node1`
     #[command(visible_alias = "rm")]
     Remove {
-        /// Its id, the beginning of it, or its host name
+        /// Node id, id prefix or host name
         node: String,
     },
-    /// Plan when an agent will be away; frameworks are asked to leave it before
+    /// Schedule a maintenance window; frameworks are asked to vacate the node before it starts
+    ///
+    /// Example: `allot node maintenance node1 --in 2h --for 30m`
     Maintenance {
-        /// Its id, the beginning of it, or its host name
+        /// Node id, id prefix or host name
         node: String,
-        /// When it begins, from now on [default: now]
+        /// Start the window after this delay [default: now]
         #[arg(long = "in", value_parser = duration, value_name = "DURATION")]
         after: Option<Duration>,
-        /// When it begins, such as 2026-11-26T22:00:00Z
+        /// Start the window at this time, such as 2026-11-26T22:00:00Z
         #[arg(long, value_name = "TIME", conflicts_with = "after")]
         at: Option<jiff::Timestamp>,
-        /// How long it takes [default: for good]
+        /// Set the length of the window [default: unlimited]
         #[arg(long = "for", value_parser = duration, value_name = "DURATION")]
         lasts: Option<Duration>,
-        /// It stays after all
+        /// Cancel the maintenance window
         #[arg(long, conflicts_with_all = ["after", "at", "lasts"])]
         cancel: bool,
     },
-    /// Reserve unused resources of an agent for a role
+    /// Reserve unused resources of a node for a role
+    ///
+    /// Example: `allot node reserve node1 'cpus:2;mem:512' --role eng`
     Reserve(Reserved),
-    /// End a reservation made by `allot node reserve` or a framework
+    /// Release a reservation made by `allot node reserve` or a framework
+    ///
+    /// Example: `allot node unreserve node1 'cpus:2;mem:512' --role eng`
     Unreserve(Reserved),
 }
 
 /// What is reserved where, and for whom.
 #[derive(Debug, clap::Args)]
 struct Reserved {
-    /// The agent's id, the beginning of it, or its host name
+    /// Node id, id prefix or host name
     node: String,
-    /// How much, such as 'cpus:2; mem:512'
+    /// Resources, such as 'cpus:2; mem:512'
     resources: Resources,
-    /// For whom; given again, a role below it that refines the reservation
+    /// Name the reservation's role; repeat with a child role to refine the reservation
     #[arg(long, required = true, value_name = "ROLE")]
     role: Vec<Role>,
-    /// Who made the reservation, where it names somebody
+    /// Name the principal that made the reservation [default: none]
     #[arg(long, value_name = "NAME")]
     principal: Option<String>,
 }

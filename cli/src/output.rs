@@ -92,7 +92,7 @@ fn is_command(c: char) -> bool {
 /// `--watch` of listings.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub(crate) struct Watch {
-    /// Print again every SECONDS until interrupted
+    /// Refresh every SECONDS until interrupted; without a value, every 2 seconds
     #[arg(
         long,
         short,

@@ -74,11 +74,11 @@ Examples:
   allot run --image nginx:1.27 -p 8080:80
   allot run -it --image debian -- bash")]
 pub(crate) struct Args {
-    /// Cores
+    /// Request this many CPU cores
     #[arg(long, default_value = "1", value_name = "CORES", value_parser = amount::cores, allow_negative_numbers = true)]
     cpus: Fixed,
 
-    /// Memory in MiB, or with a unit: 512m, 16g
+    /// Request this much memory, in MiB or with a unit: 512m, 16g
     #[arg(long, default_value = "128", value_name = "SIZE", value_parser = amount::mib, allow_negative_numbers = true)]
     mem: Fixed,
 
@@ -86,23 +86,23 @@ pub(crate) struct Args {
     #[arg(long)]
     role: Option<Role>,
 
-    /// An environment variable; K alone takes its value from here (repeatable)
+    /// Set an environment variable; K alone copies its value from your environment (repeatable)
     #[arg(long, short, value_name = "K=V")]
     env: Vec<String>,
 
-    /// A file of environment variables, one K=V a line, under those of --env (repeatable)
+    /// Read environment variables from a file, one K=V per line; --env overrides them (repeatable)
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     env_file: Vec<PathBuf>,
 
-    /// Start the command at a terminal; `allot task attach` then types to it
+    /// Allocate a terminal, which `allot task attach` can connect to
     #[arg(long, short)]
     tty: bool,
 
-    /// Type to that terminal from this one: `-it`
+    /// Connect your input to the task's terminal; use as `-it`
     #[arg(long, short, requires = "tty")]
     interactive: bool,
 
-    /// Who the command runs as [default: you, or with --image whom the image names]
+    /// Run the command as this user [default: you, or the image's user with --image]
     #[arg(long, short, value_name = "USER[:GROUP]")]
     user: Option<String>,
 
@@ -110,15 +110,15 @@ pub(crate) struct Args {
     #[arg(long, value_name = "ACCOUNT")]
     host_user: Option<String>,
 
-    /// Taken for Docker's sake: nothing is ever left
+    /// Accepted for Docker compatibility; containers are always removed
     #[arg(long, hide = true)]
     rm: bool,
 
-    /// What to call the task [default: the command]
+    /// Set the task's name [default: the command]
     #[arg(long)]
     name: Option<String>,
 
-    /// The command and its arguments, after `--`
+    /// Command and its arguments, after `--`
     #[arg(last = true, required_unless_present = "image", value_name = "CMD")]
     command: Vec<String>,
 

@@ -26,13 +26,13 @@ use crate::signals;
 /// Arguments of `allot serve`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Port to serve on; 0 picks a free one
+    /// Listen on this port; 0 picks a free one
     #[arg(long, default_value_t = 8000)]
     port: u16,
-    /// Address to serve on; 0.0.0.0 for every interface
+    /// Listen on this address; 0.0.0.0 listens on all interfaces
     #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS")]
     host: std::net::IpAddr,
-    /// Directory to serve
+    /// Serve this directory
     #[arg(long, default_value = ".")]
     dir: PathBuf,
 }

@@ -40,15 +40,15 @@ const MASTER_PORT: u16 = 5050;
 /// Arguments of `allot setup`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Join a cluster with a token of `allot token add master`, which lets in whatever runs here, or of
-    /// `allot token add agent`, or with a file that holds it [default: asked for; nothing begins a new
-    /// cluster]
+    /// Join a cluster with this token, or a file that contains it. A token from `allot token add
+    /// master` admits all components of this machine; one from `allot token add agent` admits an
+    /// agent [default: prompt; an empty answer starts a new cluster]
     #[arg(long, value_name = "TOKEN|FILE", value_parser = credentials::token)]
     join: Option<Invitation>,
-    /// The name or address by which other machines reach this one [default: asked for]
+    /// Set the name or address at which other machines reach this one [default: prompt]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// What runs here: master, agent, services, batch, spark [default: asked for]
+    /// Run these components: master, agent, services, batch, spark [default: prompt]
     #[arg(long, value_name = "ROLE,...", value_delimiter = ',')]
     roles: Vec<Unit>,
 }

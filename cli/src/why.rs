@@ -23,8 +23,8 @@ use crate::rpc::{self, Peer};
 /// Arguments of `allot why`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// An app (/web), a job (12 or 12.3), a Spark application (spark/ID), a task, a framework, a
-    /// node or a role; where several have one name, say which kind first: `allot why role web`
+    /// App (/web), job (12 or 12.3), Spark application (spark/ID), task, framework, node or role.
+    /// If the name is ambiguous, put the kind first: `allot why role web`
     #[arg(value_name = "[KIND] SUBJECT", num_args = 1..=2, required = true)]
     subject: Vec<String>,
 }

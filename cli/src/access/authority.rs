@@ -32,6 +32,8 @@ enum Command {
     /// Print a certificate signing request, for your site's CA to sign the cluster's CA
     Request,
     /// Install the certificate that your site's CA issued for the cluster's CA
+    ///
+    /// Example: `allot ca certify cluster-ca.pem`
     Certify {
         /// PEM file with the certificate, followed by any intermediates
         file: PathBuf,
@@ -39,15 +41,17 @@ enum Command {
     /// Stop trusting the old CA after a rotation
     #[command(after_help = "Example:\n  allot ca rotate && allot ca holders && allot ca retire")]
     Retire {
-        /// The CA's id [default: the oldest]
+        /// CA id [default: the oldest]
         id: Option<String>,
         /// Lock out the holders of its certificates instead of failing
         #[arg(long)]
         force: bool,
     },
     /// Stop reporting a locked-out agent or framework that will not return
+    ///
+    /// Example: `allot ca forget NAME`
     Forget {
-        /// Its name in `allot ca holders`
+        /// Name from `allot ca holders`
         name: String,
     },
 }

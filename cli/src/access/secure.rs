@@ -18,13 +18,15 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Give the cluster an authority; everybody goes on as before
+    /// Create the cluster's CA; plaintext and unauthenticated requests are still accepted
     Begin,
-    /// Show how far the cluster is, and who still comes in the clear
+    /// Show the progress, and the clients that still connect in plaintext
     Status,
-    /// Take nothing more in the clear, and nobody who does not say who he is
+    /// Reject plaintext and unauthenticated requests
+    ///
+    /// Example: `allot secure require --force`
     Require {
-        /// Also when somebody came in the clear during the last day: he is shut out
+        /// Proceed even if clients connected in plaintext during the last day; they are locked out
         #[arg(long)]
         force: bool,
     },

@@ -21,31 +21,37 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Make a token and print it
+    /// Create a join token and print it
+    ///
+    /// Example: `allot token add agent --for 1h --uses 10`
     Add {
-        /// What whoever shows it becomes: agent, master, program or user
+        /// Kind of identity that the token grants: agent, master, program (service account) or user
         kind: Kind,
-        /// What he is called; programs and users need a name
+        /// Name of the identity; required for programs and users
         name: Option<String>,
-        /// What a program or a user may do, as in `allot user add`
+        /// Grant this permission to a program or user, as in `allot user add` (repeatable)
         #[arg(long = "may", value_name = "RIGHT")]
         rights: Vec<Grant>,
-        /// How long it is good [default: 24h]
+        /// Keep the token valid for this long [default: 24h]
         #[arg(long = "for", value_parser = duration, value_name = "DURATION")]
         life: Option<Duration>,
-        /// How often it may be used [default: once where there is a name, else as often as one likes]
+        /// Allow this many uses [default: 1 with a name, otherwise unlimited]
         #[arg(long, value_name = "N")]
         uses: Option<u32>,
     },
-    /// List the tokens that are good
+    /// List valid tokens
+    ///
+    /// Example: `allot token list --watch`
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         watch: Watch,
     },
-    /// Make a token worthless; whoever used it stays
+    /// Revoke a token; credentials already issued with it stay valid
+    ///
+    /// Example: `allot token rm TOKEN_ID`
     Rm {
-        /// Its id, as `allot token list` shows it
+        /// Token id from `allot token list`
         id: String,
     },
 }

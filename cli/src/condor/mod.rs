@@ -93,7 +93,7 @@ pub(crate) fn called(program: Option<OsString>) -> Option<Tool> {
 /// Arguments of `allot install-condor`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Install {
-    /// The folder for the commands; put it into PATH
+    /// Install the commands in this directory, which should be in your PATH
     dir: PathBuf,
 }
 

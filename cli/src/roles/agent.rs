@@ -21,50 +21,50 @@ use crate::output;
 /// Arguments of `allot agent`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Port to serve on; 0 picks a free one
+    /// Listen on this port; 0 picks a free one
     #[arg(long, default_value_t = 5051)]
     port: u16,
-    /// Address to serve on; 0.0.0.0 for every interface
+    /// Listen on this address; 0.0.0.0 listens on all interfaces
     #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS")]
     ip: IpAddr,
-    /// The name of this machine in offers [default: its host name]
+    /// Use this host name in offers [default: the machine's host name]
     #[arg(long, value_name = "NAME")]
     hostname: Option<String>,
-    /// The name or address under which others reach this agent [default: the address, or the host
+    /// Advertise this name or address to other components [default: the --ip address, or the host
     /// name with --ip 0.0.0.0]
     #[arg(long, value_name = "NAME")]
     advertise: Option<String>,
-    /// Folder of sandboxes and of what the agent remembers [default: allot/agent in $XDG_STATE_HOME, which is ~/.local/state
-    /// unless set]
+    /// Keep sandboxes and agent state in this directory [default: allot/agent in $XDG_STATE_HOME,
+    /// or in ~/.local/state]
     #[arg(long, value_name = "DIR")]
     work_dir: Option<PathBuf>,
-    /// What to offer, such as `cpus:4;mem:16g;disk:10000;ports:[31000-32000]`, or Mesos' JSON, or a
-    /// file with either as file:///path [default: what the machine has]
+    /// Offer these resources, such as `cpus:4;mem:16g;disk:10000;ports:[31000-32000]`; also accepts
+    /// Mesos JSON, or a file with either as file:///path [default: detected from the machine]
     #[arg(long, value_parser = allotment_agent::resources)]
     resources: Option<Resources>,
     #[command(flatten)]
     oversubscription: OversubscriptionFlags,
-    /// Facts that frameworks may choose by, such as `rack:r7;zone:eu`
+    /// Set attributes for placement constraints, such as `rack:r7;zone:eu` [default: none]
     #[arg(long)]
     attributes: Option<Attributes>,
-    /// Where this machine stands, as region/zone: agents of one zone fail together, and those of
-    /// another region than the master's are offered to region-aware frameworks alone
+    /// Set the fault domain. Agents in one zone are assumed to fail together; agents outside the
+    /// master's region are offered only to region-aware frameworks [default: none]
     #[arg(long, value_name = "REGION/ZONE")]
     domain: Option<FaultDomain>,
-    /// How tasks are isolated: auto (all that this machine can give), none (plain processes), or a
-    /// list such as cgroups,namespaces that must all be there; auto,cgroups/cpuset,-linux/devices
-    /// adds one and leaves one out
+    /// Choose task isolation: auto (all that this machine supports), none (plain processes), or a
+    /// list of required isolators such as cgroups,namespaces; auto,cgroups/cpuset,-linux/devices
+    /// adds one and removes one
     #[arg(long, default_value = "auto")]
     isolation: Isolation,
     #[command(flatten)]
     isolators: Isolators,
-    /// Run every task as the agent's own user, whatever user it names
+    /// Run every task as the agent's own user, ignoring the task's user
     #[arg(long)]
     no_switch_user: bool,
-    /// How long the sandbox of an ended task is kept at most [default: a week]
+    /// Keep the sandbox of a finished task for at most this long [default: 1 week]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     gc_delay: Option<Duration>,
-    /// The part of the disk that is to stay free: the fuller it is, the earlier sandboxes go
+    /// Keep this fraction of the disk free; sandboxes are deleted sooner as the disk fills
     /// [default: 0.1]
     #[arg(long, value_name = "PART", value_parser = part)]
     gc_disk_headroom: Option<f64>,
@@ -76,16 +76,16 @@ pub(crate) struct Args {
     fetching: Fetching,
     #[command(flatten)]
     provisioning: Provisioning,
-    /// End every task when this agent ends, however it ends. Otherwise tasks go on, and the next
-    /// agent on the same folder takes them up; SIGUSR1 ends them and takes the agent out of the
-    /// cluster
+    /// Kill all tasks when the agent exits for any reason. Without this flag, tasks keep running
+    /// and the next agent with the same work directory recovers them; SIGUSR1 kills them and
+    /// removes the agent from the cluster
     #[arg(long)]
     tasks_end_with_agent: bool,
-    /// Rotate a task's stdout or stderr to stdout.1 once it is this large, such as 10MB
-    /// [default: let it grow]; tasks may say otherwise in CONTAINER_LOGGER_MAX_STDOUT_SIZE
+    /// Rotate a task's stdout or stderr log at this size, such as 10MB; tasks can override it with
+    /// CONTAINER_LOGGER_MAX_STDOUT_SIZE [default: no rotation]
     #[arg(long, value_name = "SIZE", value_parser = Config::log_size)]
     log_size_max: Option<u64>,
-    /// How many such files are kept of each
+    /// Keep this many rotated files per stream [default: 9]
     #[arg(long, value_name = "N", requires = "log_size_max")]
     log_files_max: Option<u32>,
     #[command(flatten)]
@@ -99,21 +99,21 @@ pub(crate) struct Args {
 /// How custom executors are dealt with.
 #[derive(Debug, clap::Args)]
 struct Executors {
-    /// How long a custom executor may take from its start to its subscription [default: 1m]
+    /// Wait this long for a new custom executor to subscribe [default: 1m]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     executor_registration_timeout: Option<Duration>,
-    /// The same once the agent was started anew [default: 2s]
+    /// Wait this long for a custom executor to subscribe again after an agent restart [default: 2s]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     executor_reregistration_timeout: Option<Duration>,
-    /// How long a custom executor has to exit when it is asked to, unless it says otherwise
+    /// Give a custom executor this long to exit on shutdown, unless it sets its own grace period
     /// [default: 5s]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     executor_shutdown_grace_period: Option<Duration>,
-    /// How long a custom executor may be without its agent [default: 15m]
+    /// Let a custom executor run this long without its agent [default: 15m]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     recovery_timeout: Option<Duration>,
-    /// Whether custom executors must prove who they are with the token in their environment;
-    /// without it any task on this machine may speak for any executor that knows of none
+    /// Require custom executors to authenticate with the token in their environment; if false, any
+    /// task on this machine can impersonate an executor that sends no token
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, value_name = "BOOL")]
     authenticate_http_executors: bool,
 }
@@ -140,25 +140,27 @@ impl Executors {
 /// What single isolators are told.
 #[derive(Debug, clap::Args)]
 struct Isolators {
-    /// Make every task's request of cpus its ceiling, too (isolator cgroups/cpu)
+    /// Enforce each task's CPU request as a hard limit (isolator cgroups/cpu)
     #[arg(long)]
     cgroups_enable_cfs: bool,
-    /// Folders below which tasks may mount paths of this machine [default: none]
+    /// Allow tasks to mount host paths under these directories [default: none]
     #[arg(long, value_name = "DIR,...", value_delimiter = ',')]
     host_path_volumes: Vec<String>,
-    /// Capabilities that tasks may gain at most, such as default,NET_RAW
+    /// Limit the capabilities that tasks can gain, such as default,NET_RAW [default: Docker's
+    /// default set without NET_RAW and MKNOD]
     #[arg(long, value_name = "NAME,...")]
     bounding_capabilities: Option<Capabilities>,
-    /// Capabilities that a task of root starts with unless it names others
+    /// Start root tasks with these capabilities, unless they request others [default: Docker's
+    /// default set without NET_RAW and MKNOD]
     #[arg(long, value_name = "NAME,...")]
     effective_capabilities: Option<Capabilities>,
-    /// Give every container a /tmp of its own, which lies in its sandbox
+    /// Give each container a private /tmp inside its sandbox
     #[arg(long)]
     own_tmp: bool,
-    /// Do not end tasks whose sandbox holds more than the disk they asked for
+    /// Do not kill tasks whose sandbox exceeds their disk request
     #[arg(long)]
     no_disk_quota: bool,
-    /// How often sandboxes of running tasks are measured [default: 15s]
+    /// Measure the disk usage of running tasks this often [default: 15s]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     container_disk_watch_interval: Option<Duration>,
 }
@@ -168,20 +170,21 @@ struct Isolators {
 struct Provisioning {
     #[command(flatten)]
     registries: Registries,
-    /// What all images may have, in bytes or as 50GB; those unused for longest go first [default:
-    /// 20 GiB]
+    /// Limit the image cache, in bytes or as 50GB; the least recently used images are deleted first
+    /// [default: 20 GiB]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     images_max: Option<u64>,
-    /// The range that containers' addresses come from [default: 10.213.0.0/16]
+    /// Allocate container addresses from this subnet [default: 10.213.0.0/16]
     #[arg(long, value_name = "ADDRESS/LENGTH")]
     network_pool: Option<Subnet>,
-    /// Where configurations of CNI networks are [default: none]
+    /// Read CNI network configurations from this directory [default: none]
     #[arg(long, value_name = "DIR")]
     network_cni_config_dir: Option<PathBuf>,
-    /// Where CNI plugins are [default: /opt/cni/bin,/usr/lib/cni]
+    /// Look for CNI plugins in these directories [default: /opt/cni/bin,/usr/lib/cni]
     #[arg(long, value_name = "DIR,...", value_delimiter = ',')]
     network_cni_plugins_dir: Vec<PathBuf>,
-    /// Where the sockets of Docker's volume plugins are, for external volumes [default: none]
+    /// Look for Docker volume plugin sockets in this directory, for external volumes [default:
+    /// none]
     #[arg(long, value_name = "DIR")]
     volume_plugins_dir: Option<PathBuf>,
 }
@@ -202,18 +205,17 @@ impl Provisioning {
 /// How files are fetched for tasks.
 #[derive(Debug, clap::Args)]
 struct Fetching {
-    /// The largest file, and the most that an archive may unpack to, in bytes or as 20GB [default:
-    /// 10 GiB]
+    /// Limit the size of a fetched file or unpacked archive, in bytes or as 20GB [default: 10 GiB]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     fetch_size_max: Option<u64>,
-    /// The size of the cache of fetched files, in bytes or as 5GB [default: 2 GiB]
+    /// Limit the cache of fetched files, in bytes or as 5GB [default: 2 GiB]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     fetcher_cache_size: Option<u64>,
-    /// How long a server may say nothing [default: 1m]
+    /// Abort a download after this long without data [default: 1m]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     fetcher_stall_timeout: Option<Duration>,
-    /// A PEM file of certificate authorities to trust besides those of the machine; proxies are
-    /// those of http_proxy, https_proxy and no_proxy in the environment
+    /// Trust the CAs in this PEM file in addition to the system's; proxies are read from
+    /// http_proxy, https_proxy and no_proxy
     #[arg(long, value_name = "FILE")]
     fetcher_authorities: Option<PathBuf>,
 }

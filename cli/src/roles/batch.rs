@@ -16,43 +16,41 @@ use crate::exit::Failure;
 /// Arguments of `allot batch`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Port to serve on; 0 picks a free one
+    /// Listen on this port; 0 picks a free one
     #[arg(long, default_value_t = 9618)]
     port: u16,
-    /// Address to serve on; 0.0.0.0 for every interface
+    /// Listen on this address; 0.0.0.0 listens on all interfaces
     #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS")]
     ip: IpAddr,
-    /// Folder of the queue and its history, shared by the processes that stand in for each
-    /// other [default: allot/batch in $XDG_STATE_HOME, which is
-    /// ~/.local/state unless set]
+    /// Keep the queue and its history in this directory, which the leader and its standbys share
+    /// [default: allot/batch in $XDG_STATE_HOME, or in ~/.local/state]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// The framework's name
+    /// Set the framework's name
     #[arg(long, default_value = "batch")]
     name: String,
-    /// The role to take offers in [default: batch; `*` where the framework already ran in `*`]
+    /// Receive offers in this role [default: batch; `*` if the framework already ran in `*`]
     #[arg(long)]
     role: Option<allotment_types::Role>,
-    /// The Unix user that jobs run as [default: yours; under root each job's owner]
+    /// Run jobs as this Unix user [default: you; under root, each job's owner]
     #[arg(long)]
     user: Option<String>,
     /// Run each job as its owner, and use --user only for owners without a Unix account; needs root
     /// [default: on under root without --user]
     #[arg(long)]
     multi_user: bool,
-    /// Where agents on other machines, which fetch input files, and standbys reach this process
-    /// [default: the address it listens on, or this machine's name when that is every interface]
+    /// Advertise this URL to standbys and to agents, which fetch input files from it [default: the
+    /// listen address, or the host name when listening on all interfaces]
     #[arg(long, value_name = "URL")]
     advertise: Option<String>,
-    /// Of several processes with one folder one serves: how long a standby leaves the queue to
-    /// one that is not heard of
+    /// Fail over to a standby with the same data directory after the leader is silent for this long
     #[arg(long, value_parser = duration, default_value = "10s", value_name = "DURATION")]
     leader_lease: Duration,
-    /// How much there is of something that jobs share, such as licences: jobs take it with
+    /// Set the capacity of a shared resource, such as licences, that jobs request with
     /// `concurrency_limits` (repeatable)
     #[arg(long, value_name = "NAME=N", value_parser = limit)]
     limit: Vec<(String, u64)>,
-    /// A map file of HTCondor's for the ClassAd function `userMap` (repeatable)
+    /// Load an HTCondor map file for the ClassAd function `userMap` (repeatable)
     #[arg(long, value_name = "NAME=FILE")]
     user_map: Vec<String>,
     #[command(flatten)]

@@ -34,45 +34,46 @@ impl Args {
 
 #[derive(Debug, clap::Args)]
 struct Serve {
-    /// Port to serve on; 0 picks a free one
+    /// Listen on this port; 0 picks a free one
     #[arg(long, default_value_t = 5050)]
     port: u16,
-    /// Address to serve on; 0.0.0.0 for every interface
+    /// Listen on this address; 0.0.0.0 listens on all interfaces
     #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS")]
     ip: IpAddr,
-    /// The host name that others reach this master by [default: the address]
+    /// Advertise this host name to other components [default: the --ip address]
     #[arg(long, value_name = "NAME", overrides_with = "hostname")]
     hostname: Option<String>,
-    /// Further host names under which browsers open its page without TLS, separated by commas
+    /// Allow these additional host names for the web UI without TLS, separated by commas
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     page_host: Vec<String>,
-    /// Where this master stands, as region/zone: agents of other regions are offered to
-    /// region-aware frameworks alone; masters of one cluster stand in one region
+    /// Set the fault domain. All masters must be in one region; agents in other regions are offered
+    /// only to region-aware frameworks [default: none]
     #[arg(long, value_name = "REGION/ZONE")]
     domain: Option<FaultDomain>,
-    /// Folder of the registry [default: allot/master in $XDG_STATE_HOME, which is
-    /// ~/.local/state unless set]
+    /// Keep the registry in this directory [default: allot/master in $XDG_STATE_HOME, or in
+    /// ~/.local/state]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Let other masters join; makes the secret that they must show. Beside --join: begin a cluster
-    /// if none of those masters is there
+    /// Allow other masters to join, and create their shared secret. With --join, start a new
+    /// cluster if none of those masters is running
     #[arg(long)]
     bootstrap: bool,
-    /// Secure the cluster: give it an authority for certificates, and take nobody in the clear unless
-    /// somebody is there already
+    /// Enable TLS and authentication: create a CA, and reject plaintext unless the cluster is
+    /// already in use
     #[arg(long)]
     secure: bool,
-    /// Become a member of the cluster of these masters, separated by commas; of a secured one with a
-    /// token of `allot token add master`, or a file that holds it
+    /// Join the cluster of these masters, separated by commas. For a secured cluster, give a token
+    /// from `allot token add master`, or a file that contains it
     #[arg(long, value_name = "HOST:PORT|TOKEN|FILE", value_delimiter = ',')]
     join: Vec<String>,
-    /// The id of a cluster whose registry is lost for good: its agents and frameworks may come here
+    /// Accept the agents and frameworks of the cluster with this id, whose registry is permanently
+    /// lost
     #[arg(long, value_name = "CLUSTER")]
     succeeds: Option<String>,
-    /// File with the secret that masters show each other [default: `secret` in the data folder]
+    /// Read the masters' shared secret from this file [default: `secret` in the data directory]
     #[arg(long, env = "ALLOT_MASTER_SECRET_FILE", value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// How long the other masters wait for a silent leader, at least
+    /// Wait at least this long for a silent leader before starting an election [default: 600ms]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     election_timeout: Option<Duration>,
     /// Choose how quickly failed agents are given up [default: fast on clusters that this version
@@ -86,7 +87,7 @@ struct Serve {
     /// Ping agents this often [default: 1.5s with fast failure detection, 15s with slow]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     agent_ping_interval: Option<Duration>,
-    /// How long a framework may hold an offer
+    /// Rescind an offer that a framework holds for this long [default: 5m]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     offer_timeout: Option<Duration>,
     /// Preempt tasks once a guaranteed task has waited this long; `allot role preemption`

@@ -29,11 +29,11 @@ pub(crate) struct Common {
     /// Print the effective settings and exit
     #[arg(long)]
     print_config: bool,
-    /// A certificate of your own for browsers and other clients of HTTPS, in PEM, with what leads to its
-    /// authority; read again when it changes
+    /// Serve this PEM certificate chain to browsers and other HTTPS clients; reloaded when it
+    /// changes [default: a certificate from the cluster's CA]
     #[arg(long, value_name = "FILE")]
     tls_cert: Option<PathBuf>,
-    /// Its private key, in PEM [default: in the same file]
+    /// Read the certificate's private key from this PEM file [default: the --tls-cert file]
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
 }

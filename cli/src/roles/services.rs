@@ -16,33 +16,32 @@ use crate::credentials::{Joining, hosts, note_clear};
 /// Arguments of `allot services`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Port to serve on; 0 picks a free one
+    /// Listen on this port; 0 picks a free one
     #[arg(long, default_value_t = 8080)]
     port: u16,
-    /// Address to serve on; 0.0.0.0 for every interface
+    /// Listen on this address; 0.0.0.0 listens on all interfaces
     #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS")]
     ip: IpAddr,
-    /// The framework's name, which also names its state in the master's store
+    /// Set the framework's name, which also identifies its state in the master's store
     #[arg(long, default_value = "services")]
     name: String,
-    /// The role to take offers in [default: services; `*` where the framework already ran in `*`]
+    /// Receive offers in this role [default: services; `*` if the framework already ran in `*`]
     #[arg(long)]
     role: Option<allotment_types::Role>,
-    /// The Unix user that tasks run as when their app names none [default: yours]
+    /// Run tasks as this Unix user if their app sets none [default: you]
     #[arg(long)]
     user: Option<String>,
-    /// How long the master keeps tasks while no services process is there
+    /// Keep tasks running this long while no services process is connected to the master
     #[arg(long, value_parser = duration, default_value = "168h", value_name = "DURATION")]
     failover_timeout: Duration,
-    /// Where other services processes of this name reach this one [default: the address it
-    /// listens on, or this machine's name when that is every interface]
+    /// Advertise this URL to other services processes with the same name [default: the listen
+    /// address, or the host name when listening on all interfaces]
     #[arg(long, value_name = "URL")]
     advertise: Option<String>,
-    /// Of several processes of one name one leads: how long leadership stays with one that is
-    /// not heard of
+    /// Fail over to a standby with the same name after the leader is silent for this long
     #[arg(long, value_parser = duration, default_value = "10s", value_name = "DURATION")]
     leader_lease: Duration,
-    /// Folder with the secrets that apps may use, a file for each
+    /// Also read app secrets from this directory, one file per secret [default: none]
     #[arg(long, value_name = "FOLDER")]
     secrets_dir: Option<PathBuf>,
     #[command(flatten)]

@@ -16,34 +16,35 @@ use crate::credentials::{Joining, hosts, note_clear};
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Option<crate::spark::Command>,
-    /// Port to serve on; 0 picks a free one
+    /// Listen on this port; 0 picks a free one
     #[arg(long, default_value_t = allotment_spark::PORT)]
     port: u16,
-    /// Address to serve on; 0.0.0.0 for every interface
+    /// Listen on this address; 0.0.0.0 listens on all interfaces
     #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS")]
     ip: IpAddr,
-    /// The role of applications that name none [default: spark; `*` where the framework already ran in `*`]
+    /// Use this role for applications that set none [default: spark; `*` if the framework already
+    /// ran in `*`]
     #[arg(long)]
     role: Option<allotment_types::Role>,
-    /// The Unix user of applications that name none [default: yours]
+    /// Use this Unix user for applications that set none [default: you]
     #[arg(long)]
     user: Option<String>,
-    /// Storage that drivers and all agents share, where executors leave their shuffle files
-    /// [default: none; what they held is computed again]
+    /// Keep shuffle files in this storage, which drivers and all agents must share [default: none;
+    /// lost shuffle data is recomputed]
     #[arg(long, value_name = "FOLDER|URL")]
     shared: Option<String>,
-    /// The Spark that agents run, unless `allot spark conf` is told another [default: the one in
-    /// the same folder as the driver's, else one of its version that they have]
+    /// Run this Spark distribution on agents, unless `allot spark conf` selects another [default:
+    /// the one at the same path as the driver's, or else an installed one of the same version]
     #[arg(long, value_name = "FOLDER|ARCHIVE|IMAGE")]
     distribution: Option<String>,
-    /// How long the master keeps tasks while no Spark framework is there
+    /// Keep tasks running this long while no Spark framework is connected to the master
     #[arg(long, value_parser = duration, default_value = "1h", value_name = "DURATION")]
     failover_timeout: Duration,
-    /// Where drivers and standbys reach this process [default: the address it listens on, or this
-    /// machine's name when that is every interface]
+    /// Advertise this URL to drivers and standbys [default: the listen address, or the host name
+    /// when listening on all interfaces]
     #[arg(long, value_name = "URL")]
     advertise: Option<String>,
-    /// Of several processes one leads: how long leadership stays with one that is not heard of
+    /// Fail over to a standby after the leader is silent for this long
     #[arg(long, value_parser = duration, default_value = "10s", value_name = "DURATION")]
     leader_lease: Duration,
     #[command(flatten)]

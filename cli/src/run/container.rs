@@ -21,38 +21,38 @@ const FRESH: &str = ".volumes";
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Container")]
 pub(super) struct Flags {
-    /// Run from this image, named as for Docker; without CMD it is the program that the image names
+    /// Run this image, named in Docker's syntax; without CMD, run the image's default command
     #[arg(long, value_name = "NAME", value_parser = image)]
     pub(super) image: Option<String>,
 
-    /// Lead a port of the agent to one of the command's, `8080:80` or `53:53/udp`; `80` alone takes
-    /// any port that is offered (repeatable)
+    /// Publish a container port on the agent, such as `8080:80` or `53:53/udp`; `80` alone uses any
+    /// offered port (repeatable)
     #[arg(long, short, value_name = "[HOST:]PORT[/udp]", value_parser = ports::parse)]
     publish: Vec<Published>,
 
-    /// Mount a folder or file of the agent's machine, `/data:/data:ro`; a place alone gets an empty
-    /// folder (repeatable)
+    /// Mount a directory or file of the agent's host, such as `/data:/data:ro`; a container path
+    /// alone mounts an empty directory (repeatable)
     #[arg(long, short, value_name = "[SOURCE:]PLACE[:ro]", value_parser = volume, value_hint = ValueHint::AnyPath)]
     volume: Vec<Volume>,
 
-    /// `bridge` for a network of its own behind the agent's address, `host` for the agent's, `none`,
-    /// or one that the agent's operator set up [default: bridge with --image or --publish, else host]
+    /// Use this network: `bridge` (private, behind the agent's address), `host`, `none`, or one
+    /// configured on the agent [default: bridge with --image or --publish, otherwise host]
     #[arg(long, visible_alias = "net", value_name = "NAME", value_parser = network, add = ArgValueCandidates::new(networks))]
     network: Option<String>,
 
-    /// The host name inside
+    /// Set the container's host name
     #[arg(long, value_name = "NAME")]
     hostname: Option<String>,
 
-    /// Where the command starts [default: where the image says]
+    /// Start the command in this directory [default: the image's working directory]
     #[arg(long, short, value_name = "DIR", requires = "image", value_parser = place)]
     workdir: Option<String>,
 
-    /// The program to run instead of the image's; it gets CMD as its arguments
+    /// Override the image's entrypoint; CMD becomes its arguments
     #[arg(long, value_name = "PROGRAM", requires = "image")]
     entrypoint: Option<String>,
 
-    /// `always` asks the registry again for an image that the agent has
+    /// Choose when to pull; `always` checks the registry even if the image is cached
     #[arg(long, value_name = "WHEN", requires = "image", value_parser = ["always", "missing"], default_value = "missing")]
     pull: String,
 }
