@@ -64,7 +64,7 @@ pub(crate) async fn login(ctx: &Context, args: Login) -> anyhow::Result<ExitCode
     });
     output::line(&format!("you are {who}"))?;
     output::note(&format!(
-        "whoever has {} is {who}; `allot whoami` shows what that may do",
+        "keep {} private: it authenticates as {who}; `allot whoami` shows your permissions",
         file.display()
     ));
     Ok(ExitCode::SUCCESS)

@@ -301,8 +301,8 @@ pub(crate) fn note_clear(role: &str, ip: std::net::IpAddr, port: u16, credential
         format!("{ip}:{port}")
     };
     output::note(&format!(
-        "whoever reaches {place} may do everything that this {role} does, and can read along on the \
-         way; `allot secure begin` changes that"
+        "anyone who can reach {place} has full access to this {role}, and its traffic is \
+         plaintext; run `allot secure begin` to secure the cluster"
     ));
 }
 

@@ -81,7 +81,7 @@ async fn find(
             Known::Before(url) if answers(&url).await => return Ok(url),
             Known::Before(url) => (
                 url,
-                "nobody answers there since it lost its connection to the master".to_owned(),
+                "it has not responded there since it lost its connection to the master".to_owned(),
             ),
             Known::Nothing => (
                 format!("the address that {} knows", ctx.master),

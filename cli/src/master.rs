@@ -246,7 +246,7 @@ async fn restore(file: PathBuf, data: Option<PathBuf>) -> anyhow::Result<()> {
     restored.await??;
     output::line(&format!(
         "the registry is in {}; start it with `allot master --bootstrap --data {}`, and let the \
-         other masters join with empty folders",
+         other masters join with empty data directories",
         data.display(),
         data.display()
     ))

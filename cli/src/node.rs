@@ -243,7 +243,7 @@ fn show(ctx: &Context, agent: &AgentView) -> anyhow::Result<()> {
                 let lasts = Duration::try_from_secs_f64(seconds).unwrap_or_default();
                 format!("{} for {}", output::clock(from), output::duration(lasts))
             }
-            None => format!("{} for good", output::clock(from)),
+            None => format!("{} indefinitely", output::clock(from)),
         },
     );
     let answers: Vec<String> = agent

@@ -139,7 +139,7 @@ fn plan(args: Args) -> anyhow::Result<Plan> {
     let join = match args.join {
         None if asks && !is_given => {
             let answer = ask(
-                "Token of the cluster to join, or nothing to begin a new one",
+                "Token of the cluster to join, or nothing to start a new one",
                 "new",
             )?;
             let joins = answer != "new";
@@ -188,7 +188,7 @@ fn plan(args: Args) -> anyhow::Result<Plan> {
     roles.dedup();
     if join.is_none() && !roles.contains(&Unit::Master) {
         return Err(Failure::Usage(
-            "a new cluster begins with a master; add it to --roles, or join a cluster with --join"
+            "a new cluster needs a master; add it to --roles, or join a cluster with --join"
                 .to_owned(),
         )
         .into());
@@ -240,7 +240,7 @@ fn prepare(plan: &Plan) -> anyhow::Result<()> {
         }
     }
     for folder in [KEYS, "/var/lib/allot/agent"] {
-        std::fs::create_dir_all(folder).with_context(|| format!("cannot make {folder}"))?;
+        std::fs::create_dir_all(folder).with_context(|| format!("cannot create {folder}"))?;
     }
     give(KEYS, USER, 0o700)?;
     let program = std::env::current_exe()?;
@@ -303,7 +303,7 @@ async fn begin(plan: &Plan, masters: &[String]) -> anyhow::Result<()> {
             Ok(admin) => break admin,
             Err(error) if begun.elapsed() > START_TIMEOUT => {
                 return Err(anyhow::anyhow!(error).context(
-                    "the master has no authority yet; `journalctl --unit allot-master` says why",
+                    "the master has not created its CA yet; see `journalctl --unit allot-master`",
                 ));
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,

@@ -67,7 +67,7 @@ impl Seeker for Applicant<'_> {
     fn unanswered(&self, url: &str, why: NoAnswer) -> String {
         match why {
             NoAnswer::Refused(status) => format!("{url} refuses: {}", status.message()),
-            NoAnswer::Late => format!("{url} does not say who leads"),
+            NoAnswer::Late => format!("{url} did not name a leader"),
         }
     }
 

@@ -226,7 +226,10 @@ async fn hear(
                 }
                 // While no master answers, what was known holds on.
                 Some(status) if !known => {
-                    let reason = format!("no master says who asks: {}", status.message());
+                    let reason = format!(
+                        "no master is available to authenticate the request: {}",
+                        status.message()
+                    );
                     news.send_replace(Some(Err(reason)));
                 }
                 _ => {}
@@ -308,7 +311,9 @@ impl Door {
             }
             return Ok(Some(said));
         }
-        Err(Status::unavailable("no master says who asks; try again"))
+        Err(Status::unavailable(
+            "no master is available to authenticate the request; try again",
+        ))
     }
 
     /// Whether he showed a certificate, here or to the standby that asks for him.
@@ -384,7 +389,9 @@ impl Door {
         match news {
             Some(Ok(said)) => Ok(said.caller),
             Some(Err(why)) => Err(unknown(why)),
-            None => Err(unknown("no master says who asks")),
+            None => Err(unknown(
+                "no master is available to authenticate the request",
+            )),
         }
     }
 
@@ -449,7 +456,11 @@ impl Pass {
         let said = match news {
             Some(Ok(said)) => said,
             Some(Err(why)) => return Err(unknown(why)),
-            None => return Err(unknown("no master says who asks")),
+            None => {
+                return Err(unknown(
+                    "no master is available to authenticate the request",
+                ));
+            }
         };
         if said.own {
             return Ok(());

@@ -184,7 +184,8 @@ impl Authority {
         let own = crate::verify::fingerprint(&self.certificate);
         if crate::verify::fingerprint(first) != own {
             return Err(wrong(
-                "is not for this authority's key; let the other one sign what `allot ca request` prints",
+                "is not for this CA's key; have your CA sign the request that `allot ca request` \
+                 prints",
             ));
         }
         let top = others.last().unwrap_or(first);
@@ -201,8 +202,9 @@ impl Authority {
         let signed = self.sign(&leaf, now, LEAF_LIFE)?;
         crate::verify::leads_to(&signed, chain, top, now).map_err(|why| {
             wrong(&format!(
-                "does not let this authority sign for others ({why}); it must be one of an authority \
-                 (CA:TRUE), keep the name in the request, be good today, and those after it must lead on"
+                "does not let this CA sign certificates ({why}); it must be a CA certificate \
+                 (CA:TRUE), keep the name in the request, be valid today, and be followed by its \
+                 chain in order"
             ))
         })
     }

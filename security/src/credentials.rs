@@ -185,7 +185,7 @@ impl Material {
             }
         }
         if material.roots.is_empty() {
-            return Err(wrong("they name no authority"));
+            return Err(wrong("they contain no CA certificate"));
         }
         if material.key.is_empty() != material.chain.is_empty() {
             return Err(wrong("key and certificate do not come together"));

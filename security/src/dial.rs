@@ -143,8 +143,8 @@ async fn open(
         if error.kind() == io::ErrorKind::InvalidData
             && error.to_string().contains("InvalidContentType")
         {
-            let what = "it speaks no TLS, and this process has credentials: it is in the clear, or \
-                        another program";
+            let what = "it speaks no TLS, and this process has credentials: it serves plaintext, \
+                or is another program";
             return io::Error::new(io::ErrorKind::InvalidData, what);
         }
         error

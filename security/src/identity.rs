@@ -125,8 +125,8 @@ pub fn check_name(name: &str) -> Result<(), String> {
     }
     let shown: String = name.chars().take(NAME_MAX).collect();
     Err(format!(
-        "{shown:?} is no name; begin with a letter or digit and use letters, digits and ._@+- after \
-         it, {NAME_MAX} at most"
+        "{shown:?} is not a valid name; start with a letter or digit and use letters, digits and \
+         ._@+- after it, {NAME_MAX} at most"
     ))
 }
 

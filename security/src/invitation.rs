@@ -73,7 +73,11 @@ impl FromStr for Invitation {
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if !Self::is_meant(text) {
-            return Err("this is no token; copy one whole, it begins with ALLOT-1-".to_owned());
+            return Err(
+                "this is not a valid token; copy the whole token, which starts with \
+                ALLOT-1-"
+                    .to_owned(),
+            );
         }
         let (token, masters) = text.split_once('@').ok_or_else(|| {
             "the token does not say where to go; give it as ALLOT-1-...@HOST:PORT".to_owned()

@@ -112,8 +112,9 @@ impl FromStr for Grant {
         let wrong = || {
             let shown: String = text.chars().take(100).collect();
             format!(
-                "{shown:?} is no right; give view, run, operate or administer, alone or for a role \
-                 (run:eng) or an app (run:/shop), or a Unix user to run tasks as (as:hadoop)"
+                "{shown:?} is not a permission; give view, run, operate or administer, alone or \
+                 for a role (run:eng) or an app (run:/shop), or a Unix user to run tasks as \
+                 (as:hadoop)"
             )
         };
         let text = text.trim();
@@ -304,13 +305,12 @@ impl Caller {
     fn lacks(&self, missing: &str) -> Denied {
         Denied(match &self.identity {
             Some((kind, name)) => format!(
-                "{kind} {name} lacks the right {missing}; whoever administers the cluster grants it \
-                 with `allot user grant {name} {missing}`"
+                "{kind} {name} lacks the right {missing}; an administrator can grant it with \
+                 `allot user grant {name} {missing}`"
             ),
             None => format!(
-                "this needs the right {missing}, and nobody said who asks; log in with `allot login \
-                 TOKEN`, where TOKEN is what `allot user add` prints for those who administer the \
-                 cluster"
+                "authentication required (permission `{missing}`); log in with `allot login \
+                 TOKEN`, using a token that an administrator creates with `allot user add`"
             ),
         })
     }

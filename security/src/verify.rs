@@ -37,7 +37,7 @@ pub enum Worthless {
     },
     /// Its time has not come.
     #[error(
-        "the certificate is good from {} on and it is {} here; the clock of one of the two machines \
+        "the certificate is valid from {} and it is {} here; the clock of one of the two machines \
          is wrong", begins.utc(), now.utc()
     )]
     NotYet {
@@ -48,8 +48,8 @@ pub enum Worthless {
     },
     /// Nobody vouches for it.
     #[error(
-        "the certificate is not of this cluster's authority, or its CA was retired; check the \
-         masters' addresses, or get a new token and use it with `allot login` or --join"
+        "the certificate is not of this cluster's CA, or its CA was retired; check the masters' \
+         addresses, or get a new token and use it with `allot login` or --join"
     )]
     Foreign,
     /// Somebody vouches for it, but it is for something else.
@@ -57,8 +57,8 @@ pub enum Worthless {
     Strange(String),
     /// Another kind was to answer.
     #[error(
-        "{found} answers where {expected} should; check the address, and be careful: somebody may \
-         stand between"
+        "{found} answers where {expected} should; check the address, and be careful: the \
+         connection may be intercepted"
     )]
     Other {
         /// Who answers.
@@ -91,7 +91,7 @@ pub fn identify(
     let identity = || {
         let mut names = leaf.valid_uri_names();
         let identity = names.find_map(Identity::parse);
-        identity.ok_or_else(|| Worthless::Strange("it names nobody".to_owned()))
+        identity.ok_or_else(|| Worthless::Strange("it contains no identity".to_owned()))
     };
     match check(UnixTime::since_unix_epoch(now.since(Timestamp::ZERO))) {
         Ok(()) => identity(),

@@ -66,8 +66,8 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         Command::Rotate => change_and_tell(ctx, Change::Rotate(RotateAuthority {})).await,
         Command::Request => {
             let asked = Change::RequestCertificate(RequestCertificate {});
-            let advice = "let your authority sign it as one that may sign for others (CA:TRUE), then \
-                          `allot ca certify FILE`";
+            let advice = "have your CA sign it as an intermediate CA (CA:TRUE), then run `allot \
+                ca certify FILE`";
             hand_over(&change(ctx, asked).await?, advice)
         }
         Command::Certify { file } => {
@@ -88,7 +88,8 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
                     let oldest = all.into_iter().next_back().filter(|oldest| !oldest.signs);
                     let nothing = || {
                         Failure::Usage(
-                            "there is one authority, and it signs; `allot ca rotate` makes another"
+                            "the only CA is the active one and cannot be retired; run `allot ca \
+                             rotate` first"
                                 .to_owned(),
                         )
                     };

@@ -46,14 +46,14 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             let takes_all = anonymous.is_none_or(|p| p.rights.iter().any(|r| r == "administer"));
             output::note(match (view.secured, takes_all) {
                 (false, _) => {
-                    "this cluster is not secured: whoever reaches a port may do everything; `allot \
-                     secure begin` changes that"
+                    "this cluster is not secured: anyone who can reach a port has full access; \
+                     run `allot secure begin` to secure it"
                 }
                 (true, true) => {
-                    "this cluster has an authority and still takes everybody; once nobody comes in the \
-                     clear any more, `allot secure require` ends that"
+                    "this cluster has a CA but still accepts plaintext and unauthenticated \
+                     requests; once all clients use TLS, run `allot secure require`"
                 }
-                (true, false) => "this cluster takes nobody who does not say who he is",
+                (true, false) => "this cluster requires TLS and authentication",
             });
             output::rows(ctx.output, &view.clear)?;
             Ok(ExitCode::SUCCESS)

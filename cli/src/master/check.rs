@@ -31,8 +31,8 @@ fn leader_of(status: &MasterStatus) -> Option<&MasterView> {
 fn stranger(first: &MasterStatus, master: &MasterView, status: &MasterStatus) -> Option<String> {
     if status.cluster_id != first.cluster_id {
         return Some(format!(
-            "a master of cluster {} answers there: it lost its data folder and began a cluster of \
-             its own. End it, and start it with --join and an empty folder",
+            "a master of cluster {} answers there: it lost its data directory and started a new \
+             cluster. Stop it, and start it with --join and an empty directory",
             status.cluster_id
         ));
     }
@@ -116,7 +116,7 @@ pub(crate) fn verdict(
             }
         )
     } else if voters.len() == 1 {
-        "Healthy, but nothing may fail: there is one voter. Two more make it bear one failure."
+        "Healthy, but nothing may fail: there is one voter. Add two more to tolerate one failure."
             .to_owned()
     } else {
         let spare = well - needed;
@@ -126,8 +126,8 @@ pub(crate) fn verdict(
             "The cluster works, but is not whole"
         };
         let advice = match (all_well, voters.len() % 2) {
-            (false, _) => " Bring back whoever does not answer, or remove it.",
-            (true, 0) => " One voter more would bear one more failure.",
+            (false, _) => " Restart or remove the masters that do not respond.",
+            (true, 0) => " One voter more would tolerate one more failure.",
             (true, _) => "",
         };
         format!(

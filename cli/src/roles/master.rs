@@ -184,8 +184,8 @@ async fn serve_master(ctx: &Context, args: Serve) -> anyhow::Result<ExitCode> {
         let master = start(config, &allocator, args.page_host).await?;
         if secure {
             output::note(&format!(
-                "who shows {} administers the cluster: `allot --credentials FILE token add agent` lets \
-                 machines in, `user add` people",
+                "the administrator's credentials are in {}: add machines with `allot \
+                 --credentials FILE token add agent`, and users with `user add`",
                 folder.join("admin.pem").display()
             ));
         } else if !master.is_secured() {

@@ -89,8 +89,8 @@ impl Access {
     ) -> Result<Done, String> {
         if !self.is_secured() && !matches!(change, Change::Secure(_)) {
             return Err(
-                "this cluster is not secured: everybody may do everything; `allot secure begin` \
-                 changes that"
+                "this cluster is not secured: anyone who can reach it has full access; run `allot \
+                 secure begin` to secure it"
                     .to_owned(),
             );
         }
@@ -98,14 +98,14 @@ impl Access {
         self.table.tokens.retain(|token| token.ends_at > seconds);
         match change {
             Change::Secure(_) if self.is_secured() => {
-                Err("this cluster has an authority already; see `allot secure status`".to_owned())
+                Err("this cluster already has a CA; see `allot secure status`".to_owned())
             }
             Change::Secure(_) => {
-                let authority = fresh.authority.ok_or("no authority was made")?;
+                let authority = fresh.authority.ok_or("no CA was created")?;
                 *self = Self::begin(authority, true);
                 Ok(Done::new(
-                    "the cluster has an authority; everybody goes on as before until `allot secure \
-                     require`",
+                    "created the cluster's CA; plaintext and unauthenticated requests are \
+                     accepted until you run `allot secure require`",
                 ))
             }
             Change::Require(require) => self.require(require.force(), &fresh.clear),
@@ -116,7 +116,7 @@ impl Access {
                 if self.table.tokens.len() == before {
                     return Err(format!("there is no token {id:?}; see `allot token list`"));
                 }
-                Ok(Done::new(format!("token {id} is worth nothing any more")))
+                Ok(Done::new(format!("token {id} is revoked")))
             }
             Change::Grant(rights) => self.grant(&rights, now),
             Change::Revoke(rights) => self.revoke(&rights),
@@ -135,15 +135,12 @@ impl Access {
                 let (_, secret) = &fresh.token;
                 principal.token = Some(sealed::hash(secret).into());
                 Ok(Done {
-                    message: format!(
-                        "{} has a new token; earlier ones are worth nothing",
-                        set.name
-                    ),
+                    message: format!("{} has a new token; earlier ones are revoked", set.name),
                     made_token: true,
                 })
             }
             Change::Rotate(_) => {
-                let authority = fresh.authority.ok_or("no authority was made")?;
+                let authority = fresh.authority.ok_or("no CA was created")?;
                 let id = authority.id.clone();
                 self.table.authorities.insert(0, authority);
                 // Their fingerprint is the old one's.
@@ -151,7 +148,7 @@ impl Access {
                 Ok(Done::new(format!(
                     "CA {id} signs from now on, and {n_tokens} join tokens were revoked. Running \
                      components renew their certificates now, and users with their next command; \
-                     when `allot ca holders` lists nobody, run `allot ca retire`"
+                     when `allot ca holders` lists no holders, run `allot ca retire`"
                 )))
             }
             Change::Retire(id) | Change::ForceRetire(id) => self.retire(&id),
@@ -160,10 +157,10 @@ impl Access {
             Change::RequestCertificate(_) => Err("no request was made".to_owned()),
             Change::Certify(certify) => {
                 let signs = self.table.authorities.first_mut();
-                signs.ok_or("there is no authority")?.certified = certify.chain;
+                signs.ok_or("there is no CA")?.certified = certify.chain;
                 Ok(Done::new(
-                    "whoever trusts the authority that vouches for this cluster's trusts its \
-                     certificates, too: those of the masters in a minute, others as they are renewed, \
+                    "clients that trust the CA that signed this cluster's CA will also trust its \
+                     certificates: those of the masters in a minute, others as they are renewed, \
                      within 45 days",
                 ))
             }
@@ -183,15 +180,15 @@ impl Access {
     fn require(&mut self, force: bool, clear: &[String]) -> Result<Done, String> {
         if !clear.is_empty() && !force {
             return Err(format!(
-                "these came in the clear during the last day and would be shut out: {}; give them \
-                 tokens first (`allot token add`), or say --force",
+                "these clients connected in plaintext during the last day and would be locked \
+                 out: {}; give them tokens first (`allot token add`), or use --force",
                 clear.join(", ")
             ));
         }
         self.principal_mut(ANONYMOUS)?.rights.clear();
         Ok(Done::new(
-            "nothing is taken in the clear any more, and nobody who does not say who he is; `allot \
-             user grant anonymous administer` takes that back",
+            "plaintext and unauthenticated requests are now rejected; to undo this, run `allot \
+             user grant anonymous administer`",
         ))
     }
 
@@ -206,7 +203,11 @@ impl Access {
         let rights = read(&make.rights)?;
         let life = make.seconds.map_or(TOKEN_LIFE, Duration::from_secs);
         if life.is_zero() || life > TOKEN_LIFE_MAX {
-            return Err("a token is good for a second to a year; choose a time between".to_owned());
+            return Err(
+                "a token must be valid for between a second and a year; choose a duration \
+                in that range"
+                    .to_owned(),
+            );
         }
         if self.table.tokens.len() >= ROWS_MAX || self.table.principals.len() >= ROWS_MAX {
             return Err(full());
@@ -222,7 +223,7 @@ impl Access {
             self.know(kind, name, rights, now)?;
         } else if !rights.is_empty() {
             return Err(format!(
-                "a {kind} needs no rights: it may do what it is there for"
+                "a {kind} needs no permissions: it has the ones it needs built in"
             ));
         }
         if let Some(name) = &make.name {
@@ -240,7 +241,7 @@ impl Access {
             uses_left: make.uses.or_else(|| single.then_some(1)),
             made_by: by.to_owned(),
         });
-        let whom = make.name.as_deref().unwrap_or("whoever shows it");
+        let whom = make.name.as_deref().unwrap_or("its holder");
         Ok(Done {
             message: format!("a token that makes {whom} {}", with_article(kind)),
             made_token: true,
@@ -287,7 +288,7 @@ impl Access {
     ) -> Result<(), String> {
         if name == ANONYMOUS {
             return Err(format!(
-                "{ANONYMOUS} is whoever says nothing; choose another name"
+                "{ANONYMOUS} is reserved for unauthenticated requests; choose another name"
             ));
         }
         if let Ok(known) = self.principal_mut(name) {
@@ -344,7 +345,7 @@ impl Access {
             .find(|right| !principal.rights.contains(right))
         {
             return Err(format!(
-                "{} was not granted {right}, but {}; take one of these back",
+                "{} was not granted {right}, but {}; revoke one of these",
                 asked.name,
                 shown(&principal.rights)
             ));
@@ -357,7 +358,7 @@ impl Access {
 
     fn remove(&mut self, name: String, seconds: u64) -> Result<Done, String> {
         if name == ANONYMOUS {
-            return Err("take rights from it instead, with `allot user revoke`".to_owned());
+            return Err("revoke its permissions instead, with `allot user revoke`".to_owned());
         }
         let is_group = group_of(&name).is_some();
         let has_session = self.table.sessions.iter().any(|open| open.name == name);
@@ -409,7 +410,7 @@ impl Access {
             return Ok(());
         }
         Err(
-            "nobody would administer the cluster then; give that right to somebody else first"
+            "nobody would administer the cluster; grant `administer` to another user first"
                 .to_owned(),
         )
     }
@@ -417,14 +418,14 @@ impl Access {
     fn retire(&mut self, id: &str) -> Result<Done, String> {
         let at = self.table.authorities.iter().position(|a| a.id == id);
         match at {
-            None => Err(format!("there is no authority {id:?}; see `allot ca show`")),
+            None => Err(format!("there is no CA {id:?}; see `allot ca show`")),
             Some(0) => Err(format!(
-                "authority {id} signs; `allot ca rotate` makes another first"
+                "CA {id} is the active one and cannot be retired; run `allot ca rotate` first"
             )),
             Some(at) => {
                 self.table.authorities.remove(at);
                 Ok(Done::new(format!(
-                    "authority {id} is trusted no more, nor is any certificate of it"
+                    "CA {id} and its certificates are no longer trusted"
                 )))
             }
         }

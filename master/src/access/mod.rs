@@ -230,7 +230,7 @@ impl Access {
         let found = tokens.find(|token| token.id == id && sealed::is_of(secret, &token.secret));
         let worthless = |why: &str| {
             Denied::because(format!(
-                "the token {id} {why}; whoever administers the cluster makes another with `allot token \
+                "the token {id} {why}; an administrator can create another with `allot token \
                  add`, or `allot user add` for a person"
             ))
         };

@@ -38,7 +38,7 @@ pub(super) fn read(file: &Path) -> Result<Registry, RegistryError> {
     read.map_err(|what| RegistryError::Earlier {
         file: file.to_owned(),
         what: format!(
-            "{what}; restore it from a backup, or move it away to begin with an empty cluster"
+            "{what}; restore it from a backup, or move it away to start with an empty cluster"
         ),
     })
 }

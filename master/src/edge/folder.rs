@@ -25,7 +25,7 @@ const SECRET_LEN_MIN: usize = 16;
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     /// The folder cannot be made or opened.
-    #[error("cannot use the data folder {}; {}", folder.display(), advice(source))]
+    #[error("cannot use the data directory {}; {}", folder.display(), advice(source))]
     Folder {
         /// Which folder.
         folder: PathBuf,
@@ -35,7 +35,7 @@ pub enum RegistryError {
     },
     /// Another process uses it.
     #[error(
-        "another master is running on the data folder {}; stop it or choose another folder",
+        "another master is running on the data directory {}; stop it or choose another directory",
         folder.display()
     )]
     InUse {
@@ -43,7 +43,7 @@ pub enum RegistryError {
         folder: PathBuf,
     },
     /// The file that says who this master is makes no sense.
-    #[error("{} is damaged: {what}; restore it or move the whole folder away", file.display())]
+    #[error("{} is damaged: {what}; restore it or move the whole directory away", file.display())]
     Identity {
         /// Which file.
         file: PathBuf,
@@ -83,7 +83,7 @@ pub enum RegistryError {
     },
     /// There is a registry already.
     #[error(
-        "{} holds a registry already; move it away or choose another folder",
+        "{} holds a registry already; move it away or choose another directory",
         folder.display()
     )]
     Occupied {

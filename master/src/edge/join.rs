@@ -27,8 +27,8 @@ const HOPS_MAX: usize = 4;
 pub enum JoinError {
     /// To join needs the secret.
     #[error(
-        "to join needs the cluster's secret; copy the file `secret` from a master's data folder \
-         and name it with --secret-file"
+        "to join needs the cluster's secret; copy the file `secret` from a master's data \
+         directory and name it with --secret-file"
     )]
     NoSecret,
     /// The cluster said no.

@@ -186,7 +186,7 @@ impl MastersService {
         if !same_secret(text(metadata, SECRET).as_bytes(), secret.as_bytes()) {
             return Err(Status::permission_denied(
                 "the secret is not this cluster's; give the one in the `secret` file of a \
-                 master's data folder with --secret-file",
+                 master's data directory with --secret-file",
             ));
         }
         Ok(())
@@ -406,8 +406,8 @@ impl Masters for MastersService {
             && *theirs != self.credentials.cluster_id
         {
             return Err(Status::permission_denied(format!(
-                "the folder belongs to cluster {}, this is cluster {}; move the folder away to \
-                 join this one",
+                "the data directory belongs to cluster {}, this is cluster {}; move the directory \
+                 away to join this one",
                 theirs.chars().take(100).collect::<String>(),
                 self.credentials.cluster_id
             )));

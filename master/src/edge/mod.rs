@@ -126,9 +126,9 @@ pub enum RunError {
     /// It lost its folder and began a cluster of its own, while its old one works.
     #[error(
         "this master began cluster {ours}, but cluster {theirs}, which {leader} leads, counts \
-         {here} as a member: the data folder was lost or exchanged; to come back, start it with \
-         --join {masters} --secret-file FILE, where FILE is a copy of `secret` from the data folder \
-         of one of those"
+         {here} as a member: the data directory was lost or replaced; to rejoin, start it with \
+         --join {masters} --secret-file FILE, where FILE is a copy of `secret` from the data \
+         directory of one of those"
     )]
     Claimed {
         /// The cluster that it began.

@@ -111,8 +111,8 @@ impl Security {
         let in_the_clear = peer.is_none_or(|peer| !peer.is_encrypted);
         if in_the_clear && !takes_anybody && needs == Needs::Secret {
             return Err(Refused::Unknown(
-                "this cluster takes nothing in the clear; ask over TLS: newcomers give --join and a \
-                 token of `allot token add`"
+                "this cluster rejects plaintext requests; use TLS, and start new components with \
+                 --join and a token from `allot token add`"
                     .to_owned(),
             ));
         }

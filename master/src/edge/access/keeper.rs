@@ -67,12 +67,12 @@ impl Keys {
     pub(super) fn open(&self, access: &Access) -> Result<Authority, String> {
         let record = access.authorities().first();
         let record = record.ok_or(
-            "this cluster is not secured and has no authority; `allot secure begin` makes one",
+            "this cluster is not secured and has no CA; run `allot secure begin` to create one",
         )?;
         let key = self.seal()?.open(&sealed_name(&record.id), &record.key);
         let key = key.ok_or(
-            "the authority's key does not open with this master's `secret`; put back the file that \
-             the masters had when it was made",
+            "cannot decrypt the CA's key with this master's `secret`; restore the file that the \
+             masters had when the CA was created",
         )?;
         Authority::open(&record.id, &record.certificate, &key).map_err(|error| error.to_string())
     }
@@ -174,7 +174,7 @@ impl Keeper {
             Ok(((), true))
         });
         begun.await?;
-        info!("the cluster has an authority");
+        info!("the cluster has a CA");
         Ok(())
     }
 

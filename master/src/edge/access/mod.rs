@@ -107,8 +107,8 @@ impl Security {
         let on_the_way = peer.is_some_and(|p| !p.is_encrypted && !p.address.ip().is_loopback());
         if on_the_way && !access.takes_anybody() {
             return Err(Denied::because(
-                "a password came in the clear, and others may have read it: change it, and ask over \
-                 https",
+                "a password was sent in plaintext, and others may have read it: change it, and \
+                 use https",
             ));
         }
         let from = peer.map(|peer| peer.address.ip().to_string());
@@ -127,8 +127,8 @@ impl Security {
     ) -> Result<Caller, Denied> {
         let wrong = || {
             Denied::because(
-                "name or password is wrong; whoever administers the cluster makes a new one with \
-                 `allot user password`",
+                "name or password is wrong; an administrator can reset the password with `allot \
+                 user password`",
             )
         };
         let (scheme, value) = said.trim().split_once(' ').ok_or_else(wrong)?;

@@ -77,7 +77,8 @@ impl Passwords {
             warn!(
                 name = claim.name,
                 from = claim.from,
-                "{WRONG_MAX} passwords were wrong; no more are tried from there for a minute"
+                "{WRONG_MAX} passwords were wrong; further attempts from this address are blocked \
+                 for a minute"
             );
         }
         true

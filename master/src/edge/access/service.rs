@@ -121,8 +121,8 @@ impl AccessService {
                 if let Some(password) = set.password.clone() {
                     if password.len() < 8 || password.len() > 1024 {
                         return Err(Status::invalid_argument(
-                            "a password has 8 to 1024 bytes; choose another, or leave it out and get a \
-                             token that nobody can guess",
+                            "a password has 8 to 1024 bytes; choose another, or leave it out and \
+                             get a random token",
                         ));
                     }
                     let hashed = tokio::task::spawn_blocking(move || hash_password(&password));
@@ -313,7 +313,7 @@ fn shown(caller: &Caller) -> allot::CallerView {
 
 fn peer<T>(request: &Request<T>) -> Result<&Peer, Status> {
     let found = request.extensions().get::<Peer>();
-    found.ok_or_else(|| Status::internal("nobody knows who asks; this is a bug"))
+    found.ok_or_else(|| Status::internal("the request has no identity; this is a bug"))
 }
 
 /// A name that tells one machine from another of the same name.
@@ -386,8 +386,12 @@ impl AccessApi for AccessService {
     ) -> Result<Response<allot::Enrolled>, Status> {
         self.core.open()?;
         let identity = known(peer(&request)?).cloned();
-        let identity = identity
-            .ok_or_else(|| Status::unauthenticated("show the certificate that is to be renewed"))?;
+        let identity = identity.ok_or_else(|| {
+            Status::unauthenticated(
+                "renewal requires the current certificate; \
+                connect with it",
+            )
+        })?;
         let published = self.security.published();
         published.access.certified(&identity).map_err(denied)?;
         let asked = request.into_inner();

@@ -61,7 +61,7 @@ impl CoreService {
             }
         }
         Err(Status::aborted(
-            "others change rights at this moment; try again",
+            "permissions are being changed concurrently; try again",
         ))
     }
 }

@@ -375,7 +375,7 @@ impl ReplicaLoop {
                 }));
             }
             // What was there holds on: nobody gets a right by it.
-            Err(error) => warn!(%error, "the table of rights cannot be read"),
+            Err(error) => warn!(%error, "the permission table cannot be read"),
         }
     }
 

@@ -87,7 +87,7 @@ impl ReplicaLoop {
                 }
                 // Its disk was exchanged: the member that it was can never vote again.
                 Some(old) => {
-                    info!(%address, "a master came back with an empty folder");
+                    info!(%address, "a master came back with an empty data directory");
                     return self.replace(old, answer);
                 }
                 None => Change::Add {
