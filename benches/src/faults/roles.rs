@@ -90,7 +90,13 @@ impl Roles {
             let mut add = |more: &[&str]| arguments.extend(more.iter().map(|&s| s.to_owned()));
             match host {
                 SERVICES => add(&["--master", &all_masters]),
-                BATCH => add(&["--master", &all_masters, "--data", &data]),
+                BATCH => add(&[
+                    "--master",
+                    &all_masters,
+                    "--data",
+                    &data,
+                    "--unreachable-grace=5s",
+                ]),
                 host if host < N_MASTERS => add(&[
                     "--data",
                     &data,

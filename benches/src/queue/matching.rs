@@ -30,6 +30,7 @@ fn queue(jobs_of_kind: usize, now: Timestamp) -> anyhow::Result<Core> {
         role: Role::star(),
         container_user: None,
         limits: BTreeMap::new(),
+        unreachable_grace: std::time::Duration::ZERO,
         kept: String::new(),
         maps: Default::default(),
     };

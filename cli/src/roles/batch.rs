@@ -46,6 +46,9 @@ pub(crate) struct Args {
     /// Fail over to a standby with the same data directory after the leader is silent for this long
     #[arg(long, value_parser = duration, default_value = "10s", value_name = "DURATION")]
     leader_lease: Duration,
+    /// Wait this long for an unreachable agent to return before running its jobs again
+    #[arg(long, value_parser = duration, default_value = "60s", value_name = "DURATION")]
+    unreachable_grace: Duration,
     /// Set the capacity of a shared resource, such as licences, that jobs request with
     /// `concurrency_limits` (repeatable)
     #[arg(long, value_name = "NAME=N", value_parser = limit)]
@@ -112,6 +115,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         hostname: hostname(),
         advertised_url,
         leader_lease: args.leader_lease,
+        unreachable_grace: args.unreachable_grace,
         limits: args.limit.into_iter().collect(),
         ..Config::default()
     };

@@ -47,6 +47,8 @@ pub struct Config {
     pub advertised_url: Option<String>,
     /// How long a standby leaves the queue to a process that is not heard of.
     pub leader_lease: Duration,
+    /// How long a run on an unreachable agent is kept before its job runs again.
+    pub unreachable_grace: Duration,
     /// By some other means there are no other processes with this folder.
     pub alone: bool,
     /// Memory of a job that asks for none, in MiB.
@@ -77,6 +79,7 @@ impl Default for Config {
             hostname: "localhost".to_owned(),
             advertised_url: None,
             leader_lease: Duration::from_secs(10),
+            unreachable_grace: Duration::ZERO,
             alone: false,
             // Room for an interpreter; HTCondor would guess from the executable's size, which
             // says nothing about what a script needs, and here the limit is enforced.

@@ -234,6 +234,7 @@ impl Process {
             role: role.clone(),
             container_user: numbers_of(&config.user),
             limits: config.limits.clone(),
+            unreachable_grace: config.unreachable_grace,
         };
         let core = Core::recover(settings, durable, clock::now());
         let scheduler =

@@ -356,3 +356,28 @@ fn what_no_program_can_be_started_with_is_refused_at_submission() {
         assert!(refusal.to_string().contains(part), "{refusal}");
     }
 }
+
+#[test]
+fn a_job_survives_an_outage_shorter_than_the_grace_period() {
+    let mut queue = Queue::new();
+    queue.submit(spec(), 1);
+    let task = queue.offer("cpus:1; mem:128").remove(0);
+    let state_after = |queue: &mut Queue, seconds: u64| {
+        queue.now = queue.now + Duration::from_secs(seconds);
+        queue.step(Input::Tick).state(1, 0)
+    };
+    queue.update(update(&task.id, TaskState::TaskRunning));
+    queue.update(update(&task.id, TaskState::TaskUnreachable));
+    assert_eq!(state_after(&mut queue, 50), "running");
+    queue.update(update(&task.id, TaskState::TaskRunning));
+    assert_eq!(state_after(&mut queue, 50), "running");
+
+    // A repeated report does not extend the period.
+    queue.update(update(&task.id, TaskState::TaskUnreachable));
+    let deadline = queue.now + settings().unreachable_grace;
+    assert_eq!(state_after(&mut queue, 50), "running");
+    queue.update(update(&task.id, TaskState::TaskUnreachable));
+    assert!(queue.core.next_deadline().unwrap() <= deadline);
+    assert_eq!(state_after(&mut queue, 10), "idle");
+    assert_eq!(queue.offer("cpus:1; mem:128").len(), 1);
+}

@@ -385,6 +385,7 @@ pub(crate) fn settings(rng: &mut Rng) -> Settings {
         role: Role::parse("batch").unwrap_or_else(|_| Role::star()),
         container_user: None,
         limits: std::collections::BTreeMap::new(),
+        unreachable_grace: std::time::Duration::ZERO,
     }
 }
 

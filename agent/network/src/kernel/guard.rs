@@ -87,9 +87,8 @@ fn install(addresses: &[Ipv4Addr]) -> Vec<Message> {
 fn element(verb: Verb, address: Ipv4Addr) -> Message {
     let key = Attributes::default().bytes(DATA_VALUE, &address.octets());
     let element = Attributes::default().nest(SET_ELEM_KEY, &key);
-    let list = table(TABLE).text(SET_ELEM_LIST_SET, PLUGGED).nest(
-        SET_ELEM_LIST_ELEMENTS,
-        &Attributes::list([element].into_iter()),
-    );
+    let list = table(TABLE)
+        .text(SET_ELEM_LIST_SET, PLUGGED)
+        .nest(SET_ELEM_LIST_ELEMENTS, &Attributes::list([element]));
     message(verb, &list)
 }

@@ -76,6 +76,7 @@ impl Core {
     }
 
     pub(super) fn on_tick(&mut self, now: Timestamp) {
+        self.expire_unreachable(now);
         self.go_round(now);
         self.review_gathering(now);
         self.end_lingering(now);

@@ -13,6 +13,7 @@
 //!   `launch` makes a task of a job, `container` its container and `ads` its notes, `meaning` reads
 //!   status updates.
 //! - `demand`: idle jobs as the master is told of them; `teams`: the role of an accounting group.
+//! - `unreachable`: the grace period of runs on unreachable agents.
 //! - `jobs`: all unfinished ones; `room`: what is left of an offer.
 //! - `gathering`: offers for a parallel job; `nodes`: how its nodes go and end.
 //! - [`outcome`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`]; [`kept`]: files in the
@@ -53,6 +54,7 @@ pub mod record;
 mod room;
 mod submit;
 mod teams;
+mod unreachable;
 pub mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,6 +113,8 @@ pub struct Settings {
     pub kept: String,
     /// For `userMap`.
     pub maps: allotment_classads::UserMaps,
+    /// How long a run on an unreachable agent is kept before its job runs again.
+    pub unreachable_grace: Duration,
 }
 
 /// What happens to the queue.
@@ -416,6 +420,8 @@ pub struct Core {
     gathering: Gathering,
     /// When the nodes that outlive node 0 are ended.
     lingering: BTreeMap<JobKey, Timestamp>,
+    /// `TASK_UNREACHABLE` updates, and when they take effect.
+    unreachable: BTreeMap<TaskId, (Timestamp, Update)>,
     counts: Counts,
     out: Effects,
 }
@@ -442,6 +448,7 @@ impl Core {
             jobs: Jobs::default(),
             gathering: Gathering::default(),
             lingering: BTreeMap::new(),
+            unreachable: BTreeMap::new(),
             tasks: BTreeMap::new(),
             idle: Idle::default(),
             autoclusters: Autoclusters::default(),
@@ -496,7 +503,7 @@ impl Core {
             }
             Input::InverseOffers(asked) => self.on_inverse_offers(asked),
             Input::AgentLost(agent) => self.on_agent_lost(now, &agent),
-            Input::Update(update) => self.on_update(now, update),
+            Input::Update(update) => self.receive_update(now, update),
             Input::Transferred { task, outcome } => self.on_transferred(now, &task, outcome),
         }
         self.ask();
@@ -510,6 +517,7 @@ impl Core {
         [
             asks,
             lingers,
+            self.unreachable.values().map(|(at, _)| *at).min(),
             self.next_round(),
             self.gathering.next_deadline(),
         ]
