@@ -184,6 +184,12 @@ async fn a_root_image_works_as_usual_for_an_ordinary_user() {
     let as_db = in_image(&image, &[("user", "db")], of(A, shell("db", line)));
     assert_eq!(output(&mut c, as_db).await, "db\ndenied\n");
     assert_eq!(owner(&c.sandbox("db").join("mine")), uid(A));
+    // A user that only the image knows, and no host user.
+    let mut named = in_image(&image, &[], shell("named", line));
+    named.command.as_mut().unwrap().user = Some("db".to_owned());
+    assert_eq!(output(&mut c, named).await, "db\ndenied\n");
+    let file = c.sandbox("named").join("mine");
+    assert_eq!(owner(&file), uid("allot-team-_db"));
     c.agent.stop().await;
 }
 
@@ -270,7 +276,7 @@ async fn host_files_are_accessed_as_the_host_user() {
             plain("net", A, &[("cap-add", "NET_ADMIN")]),
             "host user to root",
         ),
-        (plain("unknown", "no-such-account", &[]), "host_user"),
+        (plain("unknown", "no such account", &[]), "host_user"),
     ] {
         let end = end(&mut c.master, task).await;
         assert!(

@@ -73,7 +73,8 @@ impl User {
     }
 
     /// Looks up the host user of a task with an image, which may be in one of Docker's forms:
-    /// `name[:group]` is that account, and `uid[:gid]` needs none. Blocks.
+    /// `name[:group]` is that account, and `uid[:gid]` needs none. A name that only the image
+    /// knows, such as `postgres`, gets a dynamic account of its own. Blocks.
     ///
     /// # Errors
     /// A sentence when there is no such user here.
@@ -95,7 +96,10 @@ impl User {
                     is_dynamic: false,
                 })
             }
-            Err(_) => look_up(user)?,
+            Err(_) => match look_up(user)? {
+                None => look_up(&format!("{}_{user}", accounts::DYNAMIC_PREFIX))?,
+                found => found,
+            },
         };
         account.map(Self::of).ok_or_else(|| {
             format!(

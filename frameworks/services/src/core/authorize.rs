@@ -76,22 +76,35 @@ impl Core {
     }
 }
 
+/// What decides the host account of an app's tasks, besides the app.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Accounts {
+    /// The task's user, or else the framework's.
+    Named,
+    /// The cluster is secured, and the app's group enforces its role.
+    Team,
+    /// The cluster is not secured and the framework's user is root. As with Docker, an image's
+    /// users keep their ids on the host.
+    Root,
+}
+
 /// The host account of a task of `app`, if it is not the task's user or the framework's.
 fn host_user(
     app: &App,
     (user, has_image): (Option<&str>, bool),
-    is_of_team: bool,
+    accounts: Accounts,
 ) -> Option<String> {
     let is_named = user.is_some_and(|user| !user.is_empty());
-    match &app.host_user {
-        Some(account) => (has_image || !is_named).then(|| account.clone()),
-        None => (is_of_team && !is_named).then(|| teams::account(app.id.as_str())),
+    match (&app.host_user, accounts) {
+        (Some(account), _) => (has_image || !is_named).then(|| account.clone()),
+        (None, Accounts::Named) => None,
+        (None, Accounts::Team) => (!is_named).then(|| teams::account(app.id.as_str())),
+        (None, Accounts::Root) => (has_image && is_named).then(|| "root".to_owned()),
     }
 }
 
-/// [`host_user`] for each of an app's tasks. `is_of_team`: the cluster is secured, and the app's
-/// group enforces its role.
-pub(super) fn host_users(app: &App, is_of_team: bool) -> Vec<Option<String>> {
+/// [`host_user`] for each of an app's tasks.
+pub(super) fn host_users(app: &App, accounts: Accounts) -> Vec<Option<String>> {
     let users = users(app).into_iter();
-    users.map(|user| host_user(app, user, is_of_team)).collect()
+    users.map(|user| host_user(app, user, accounts)).collect()
 }

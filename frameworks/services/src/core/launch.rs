@@ -30,13 +30,13 @@ impl Room {
         instance: &Instance,
         volumes: &Resources,
         enforces_role: bool,
-        is_secured: bool,
+        accounts: authorize::Accounts,
     ) {
         let (app, Some(launched)) = (&*instance.app, &instance.task) else {
             return;
         };
         let enforced = if enforces_role { "TRUE" } else { "FALSE" };
-        let host_users = authorize::host_users(app, enforces_role && is_secured);
+        let host_users = authorize::host_users(app, accounts);
         let finish = |room: &mut Self, task: &mut Task, at: usize| {
             if let Some(Some(account)) = host_users.get(at) {
                 room.extras.task(&task.id).host_user = Some(account.clone());

@@ -8,6 +8,7 @@ use allotment_framework_sdk::api::{Call, Offer, Operation, TaskState};
 use allotment_types::{AgentId, Name, OfferId, Resources, Role, Timestamp};
 
 use super::app::App;
+use super::authorize::Accounts;
 use super::constraint::{Peers, Place};
 use super::health::CheckState;
 use super::id::{AppId, InstanceId};
@@ -276,7 +277,12 @@ impl Core {
 
     fn launch(&mut self, now: Timestamp, spec: &Arc<App>, id: &InstanceId, room: &mut Room) {
         let volumes = self.take_home(spec, id, room);
-        let (enforces_role, is_secured) = (self.enforces_role(&spec.id), self.settings.is_secured);
+        let enforces_role = self.enforces_role(&spec.id);
+        let accounts = match self.settings.is_secured {
+            true if enforces_role => Accounts::Team,
+            false if self.settings.user == "root" => Accounts::Root,
+            true | false => Accounts::Named,
+        };
         let ports = place::choose_ports(
             spec,
             &place::accepted(spec, &room.left).ports(),
@@ -316,7 +322,7 @@ impl Core {
             health: vec![CheckState::default(); spec.health_checks.len()],
             readiness: vec![CheckState::default(); spec.readiness_checks.len()],
         });
-        room.launch(instance, &volumes, enforces_role, is_secured);
+        room.launch(instance, &volumes, enforces_role, accounts);
         self.counters.launched += 1;
         self.demands.on_launch(&room.offer.role);
         self.save_instance(&spec.id, id);
