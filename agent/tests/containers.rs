@@ -312,8 +312,9 @@ async fn an_init_serves_the_next_task_unless_it_was_sent_a_signal() {
     assert_eq!(c.stdout("hog"), c.stdout("next"), "one init for both");
     // What it used is its own.
     assert!(hog.user_cpu_ns > 5 * next.user_cpu_ns, "{hog:?} {next:?}");
-    assert!(hog.max_rss_bytes > 20_000_000, "{hog:?}");
-    assert!(next.max_rss_bytes < 20_000_000, "{next:?}");
+    // The kernel counts the init's own pages for a child until it executes, so compare the two.
+    let more = hog.max_rss_bytes.saturating_sub(next.max_rss_bytes);
+    assert!(more > 15_000_000, "{hog:?} {next:?}");
     let killed = shell("killed", "echo $PPID; sleep 1000");
     c.master.launch(vec![killed]).await;
     c.master.running("killed").await;
