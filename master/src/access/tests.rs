@@ -143,7 +143,9 @@ fn a_stolen_key_of_an_agent_is_worth_nothing_after_its_removal() {
     change(&mut access, Change::Remove("n1-ab12".to_owned())).unwrap();
     assert!(access.certified(&agent).is_err());
     change(&mut access, token("agent", Some("n1-ab12"), &[])).unwrap();
-    assert!(access.certified(&agent).is_ok());
+    assert!(access.certified(&agent).is_err());
+    let rejoined = identity(Kind::Agent, &access.certificate_name("n1-ab12"));
+    assert!(access.certified(&rejoined).is_ok());
 }
 
 #[test]
