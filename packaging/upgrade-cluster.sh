@@ -274,7 +274,9 @@ elects_the_old_master() {
     admin old role weight missed 2
     stop "$first"
     start "$second" new
-    eventually leader_is old
+    # A write proves a quorum. Without one, the old master would soon step down and could lose to the first.
+    eventually admin old role weight missed 3
+    leader_is old
     start "$first" new
     eventually is_healthy
     leader_is old
