@@ -42,7 +42,7 @@ pub struct Account {
 /// The uid and gid of the dynamic account `name`, the same on every host and in every release.
 /// `None` if the name lacks [`DYNAMIC_PREFIX`] or has characters other than `A-Z a-z 0-9 . _ -`.
 ///
-/// Two names can have the same id, so whoever hands out names must compare their ids.
+/// Two names can have the same id, so code that assigns names must compare their ids.
 pub fn dynamic_id(name: &str) -> Option<u32> {
     let team = name.strip_prefix(DYNAMIC_PREFIX)?;
     let is_portable = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);

@@ -66,7 +66,7 @@ pub struct App {
     pub gpus: u32,
     /// How to tell whether an instance does its work.
     pub health_checks: Vec<HealthCheck>,
-    /// Its team's Unix account, if whoever defined it may not use the one that it would otherwise
+    /// Its team's Unix account, if the app's author may not use the one that it would otherwise
     /// have on the host. Not part of the API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_user: Option<String>,

@@ -57,7 +57,7 @@ impl Core {
         let Some(caller) = &self.caller else {
             return Ok(());
         };
-        // Scaling runs more of what somebody else was allowed to define.
+        // Scaling keeps a definition that was already authorized.
         if present.is_some_and(|present| app.same_config(present)) {
             return Ok(());
         }
