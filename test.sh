@@ -76,6 +76,7 @@ tools=${CARGO_TARGET_DIR:-target}/python-tools
 [ -x "$tools/bin/mypy" ] || { python3 -m venv "$tools" && "$tools/bin/pip" install --quiet ruff==0.13.0 mypy==1.18.1; }
 "$tools/bin/ruff" check --quiet --no-cache .
 "$tools/bin/mypy" --strict --cache-dir=/dev/null benches/src
+"$tools/bin/mypy" --strict --cache-dir=/dev/null cli/tests/docker
 
 step "documentation"
 RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
