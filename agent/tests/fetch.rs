@@ -234,7 +234,7 @@ async fn a_proxy_is_asked_for_files_beyond_it() {
     let end = c.master.end("closed").await;
     assert_eq!(end.reason(), Reason::ContainerLaunchFailed, "{end:?}");
     let message = end.message();
-    let told = format!("the proxy http://{proxy} answered 403 Forbidden");
+    let told = format!("the proxy http://{proxy} did not connect");
     assert!(message.contains(&told), "{message}");
     assert!(message.contains("files.example:443"), "{message}");
     c.agent.stop().await;
@@ -274,16 +274,20 @@ async fn a_copy_from_the_cache_has_the_mode_of_the_original() {
 async fn secured(folder: &Path) -> (u16, PathBuf) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let names = ["localhost", "files.example"].map(str::to_owned);
-    let authority = rcgen::generate_simple_self_signed(names).unwrap();
+    // Marked as a CA, as `openssl req -x509` does.
+    let mut params = rcgen::CertificateParams::new(names).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let signing_key = rcgen::KeyPair::generate().unwrap();
+    let cert = params.self_signed(&signing_key).unwrap();
     let pem = folder.join("ca.pem");
-    fs::write(&pem, authority.cert.pem()).unwrap();
-    let key = rustls::pki_types::PrivateKeyDer::try_from(authority.signing_key.serialize_der());
+    fs::write(&pem, cert.pem()).unwrap();
+    let key = rustls::pki_types::PrivateKeyDer::try_from(signing_key.serialize_der());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
-        .with_single_cert(vec![authority.cert.der().clone()], key.unwrap())
+        .with_single_cert(vec![cert.der().clone()], key.unwrap())
         .unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();

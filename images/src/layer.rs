@@ -198,6 +198,10 @@ impl Unpacker {
             if self.n_entries > self.limits.entries {
                 return Err(format!("it has more than {} files", self.limits.entries));
             }
+            // Metadata about the archive, such as the commit that `git archive` records.
+            if entry.header().entry_type() == EntryType::XGlobalHeader {
+                continue;
+            }
             let path = place(&entry.path().map_err(damaged)?)?;
             self.put(&path, &mut entry)
                 .map_err(|error| format!("{} cannot be unpacked: {error}", path.display()))?;

@@ -11,7 +11,7 @@
 //! - [`process`]: what an image says of the program that runs in it.
 //! - [`remove`]: deleting folders whatever their permissions.
 //!
-//! Bytes come through a function that the agent gives ([`registry::Web`]), so that proxies and
+//! Bytes come through a function that the agent gives ([`web::Web`]), so that proxies and
 //! authorities are the same for everything that it fetches.
 
 mod clock;
@@ -29,12 +29,14 @@ pub mod remove;
 pub mod store;
 pub mod tags;
 pub mod unpacker;
+pub mod web;
 
 pub use errors::PullError;
 pub use name::Name;
 pub use process::Process;
-pub use pull::{Images, Progress};
-pub use registry::{Registries, Web};
+pub use pull::{Images, Progress, Pulled};
+pub use registry::Registries;
 pub use store::{Image, Root};
 pub use tags::Tags;
 pub use unpacker::Unpacker;
+pub use web::Web;

@@ -20,9 +20,10 @@ use crate::layer::{LAYERS_MAX, Limits};
 use crate::login::{DockerConfig, Logins};
 use crate::name::Name;
 use crate::process::Process;
-use crate::registry::{Client, DOCUMENT_LEN_MAX, Registries, STALL_TIMEOUT, Web};
-use crate::store::{Image, Store};
+use crate::registry::{Client, DOCUMENT_LEN_MAX, Registries, STALL_TIMEOUT};
+use crate::store::{Image, Pin, Store};
 use crate::unpacker::Unpacker;
+use crate::web::Web;
 
 /// How many blobs of one image come at a time.
 const AT_ONCE: usize = 3;
@@ -54,9 +55,31 @@ impl fmt::Display for Progress {
     }
 }
 
+/// An image that cannot be deleted until this value and its clones are dropped.
+#[derive(Debug, Clone)]
+pub struct Pulled {
+    image: Image,
+    _pin: Arc<Pin>,
+}
+
+impl Pulled {
+    fn new(image: Image, pin: Pin) -> Self {
+        let _pin = Arc::new(pin);
+        Self { image, _pin }
+    }
+}
+
+impl std::ops::Deref for Pulled {
+    type Target = Image;
+
+    fn deref(&self) -> &Image {
+        &self.image
+    }
+}
+
 #[derive(Debug, Default)]
 struct Pull {
-    image: OnceCell<Image>,
+    image: OnceCell<Pulled>,
     progress: watch::Sender<Progress>,
 }
 
@@ -151,13 +174,14 @@ impl Images {
     ///
     /// # Errors
     /// [`PullError`].
-    pub async fn pull(&self, name: &Name, anew: bool) -> Result<Image, PullError> {
+    pub async fn pull(&self, name: &Name, anew: bool) -> Result<Pulled, PullError> {
         let text = name.to_string();
         if !anew
             && let Some(image) = self.store.find(name.digest().unwrap_or(&text))
             && self.may_use(&image)
+            && let Some((_, pin)) = self.store.pin(&image.id)
         {
-            return Ok(image);
+            return Ok(Pulled::new(image, pin));
         }
         let key = self.key(name);
         let pull = {
@@ -189,7 +213,7 @@ impl Images {
         &self,
         name: &Name,
         progress: &watch::Sender<Progress>,
-    ) -> Result<Image, PullError> {
+    ) -> Result<Pulled, PullError> {
         let say = |doing: String| progress.send_modify(|progress| progress.doing = doing);
         // What one brought who went away is counted again.
         progress.send_replace(Progress::default());
@@ -201,11 +225,13 @@ impl Images {
             why,
         };
         let config = manifest.config();
+        // Before the image is stored, or another task's sweep could delete it at once.
+        let pin = self.store.hold(config.digest().as_ref());
         // Any registry can put any digest into a manifest, so others must download the configuration.
         if let Some(image) = self.store.find(config.digest().as_ref())
             && self.may_use(&image)
         {
-            return self.keep(name, image);
+            return self.keep(name, image, pin);
         }
         let _pulling = self.store.pulling();
         let total = manifest.layers().iter().map(Descriptor::size).sum();
@@ -234,13 +260,14 @@ impl Images {
             process: Process::of(&read),
             pulled_with: Vec::new(),
         };
-        self.keep(name, image)
+        self.keep(name, image, pin)
     }
 
-    fn keep(&self, name: &Name, mut image: Image) -> Result<Image, PullError> {
+    fn keep(&self, name: &Name, mut image: Image, pin: Pin) -> Result<Pulled, PullError> {
         image.pulled_with = vec![self.credentials.clone()];
         let kept = self.store.keep_image(image, &name.to_string());
-        kept.map_err(|error| local(name, &error.to_string()))
+        let kept = kept.map_err(|error| local(name, &error.to_string()))?;
+        Ok(Pulled::new(kept, pin))
     }
 
     /// The manifest for this machine, and the digest that the name stands for.

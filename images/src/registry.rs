@@ -4,52 +4,22 @@
 mod answers;
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
-use http_body_util::combinators::BoxBody;
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 
 use crate::clock;
 use crate::errors::PullError;
 use crate::login::{Login, Logins};
 use crate::name::Name;
+use crate::web::{Body, Web};
 use answers::{Challenge, Token, retry_after, tags_in};
-
-/// What came, byte by byte.
-pub type Body = BoxBody<Bytes, String>;
-
-/// Asks the web, through whatever stands between.
-#[derive(Clone)]
-pub struct Web(Arc<Ask>);
-
-type Ask = dyn Fn(Request<Full<Bytes>>) -> BoxFuture<'static, Result<Response<Body>, String>>
-    + Send
-    + Sync;
-
-impl fmt::Debug for Web {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Web")
-    }
-}
-
-impl Web {
-    /// Of a function that sends one request and follows nothing.
-    pub fn new(
-        ask: impl Fn(Request<Full<Bytes>>) -> BoxFuture<'static, Result<Response<Body>, String>>
-        + Send
-        + Sync
-        + 'static,
-    ) -> Self {
-        Self(Arc::new(ask))
-    }
-}
 
 /// What an operator says of registries.
 #[derive(Debug, Clone, Default)]
@@ -69,7 +39,6 @@ const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.docker.distribution.manifest.v2+json";
 /// The longest manifest, configuration or answer of a token server; real ones have kilobytes.
 pub(crate) const DOCUMENT_LEN_MAX: usize = 4 * 1024 * 1024;
-const REDIRECTS_MAX: usize = 5;
 /// How often a registry that fails or asks to wait is asked again, and how long in all.
 const TRIES_MAX: u32 = 5;
 const WAIT_MAX: Duration = Duration::from_secs(600);
@@ -78,6 +47,11 @@ const PAUSE: Duration = Duration::from_secs(1);
 const TOKEN_LIVES: Duration = Duration::from_secs(60);
 /// No answer for so long is none.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a mirror has for a manifest at the first try. Bounds the cost of one that drops packets.
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a mirror that failed is tried after its registry instead of before.
+const MIRROR_DEMOTION: Duration = Duration::from_secs(60);
 
 /// Where an image is asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,12 +62,64 @@ struct Endpoint {
     mirrors: Option<String>,
 }
 
+/// One request to a registry or its mirrors.
+#[derive(Clone, Copy)]
+struct Query<'a> {
+    name: &'a Name,
+    /// Below the repository, such as `manifests/1.27`.
+    path: &'a str,
+    headers: &'a HeaderMap,
+    /// How long to wait for a response's headers.
+    timeout: Duration,
+}
+
+/// Why one try at one endpoint failed.
+enum Failure {
+    /// Another try would fail the same way.
+    Final(PullError),
+    /// A plaintext request got 400, which is how TLS servers answer one.
+    WantsTls,
+    Temporary(Outage),
+}
+
+/// A registry or its token server is unreachable, overloaded or limiting requests.
+struct Outage {
+    why: String,
+    is_rate_limit: bool,
+    retry_after: Option<Duration>,
+}
+
+impl Failure {
+    fn silence(why: String) -> Self {
+        Self::Temporary(Outage {
+            why,
+            is_rate_limit: false,
+            retry_after: None,
+        })
+    }
+
+    /// The failure that a 429 or 5xx response of `who` stands for.
+    fn outage(who: &str, answer: &Response<Body>) -> Option<Self> {
+        let status = answer.status();
+        let is_rate_limit = status == StatusCode::TOO_MANY_REQUESTS;
+        (is_rate_limit || status.is_server_error()).then(|| {
+            Self::Temporary(Outage {
+                why: format!("{who} answered {status}"),
+                is_rate_limit,
+                retry_after: retry_after(answer.headers()),
+            })
+        })
+    }
+}
+
 /// Asks registries, and remembers the tokens that it got.
 #[derive(Debug)]
 pub(crate) struct Client {
     web: Web,
     settings: Registries,
     tokens: Mutex<BTreeMap<(String, String), (HeaderValue, Instant)>>,
+    /// Mirrors that failed, by [`Endpoint::base`], and until when they are tried last.
+    demoted: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
 /// Somebody who wants to know what is waited for.
@@ -105,6 +131,7 @@ impl Client {
             web,
             settings,
             tokens: Mutex::default(),
+            demoted: Arc::default(),
         }
     }
 
@@ -114,14 +141,18 @@ impl Client {
             logins,
             ..self.settings.clone()
         };
-        Self::new(self.web.clone(), settings)
+        Self {
+            demoted: Arc::clone(&self.demoted),
+            ..Self::new(self.web.clone(), settings)
+        }
     }
 
+    /// The mirrors, the registry itself, and then the mirrors that failed lately.
     fn endpoints(&self, name: &Name) -> Vec<Endpoint> {
         let registry = name.registry();
         let base = |host: &str| {
-            let is_here = host.starts_with("localhost") || host.starts_with("127.");
-            let plain = is_here || self.settings.plain_http.iter().any(|plain| plain == host);
+            let plain =
+                is_loopback(host) || self.settings.plain_http.iter().any(|plain| plain == host);
             format!("{}://{host}", if plain { "http" } else { "https" })
         };
         let mirrors = self.settings.mirrors.get(registry).into_iter().flatten();
@@ -133,7 +164,23 @@ impl Client {
             base: base(name.host()),
             mirrors: None,
         };
-        mirrors.chain([own]).collect()
+        let mut endpoints: Vec<Endpoint> = mirrors.chain([own]).collect();
+        let mut demoted = self.demoted.lock().unwrap_or_else(PoisonError::into_inner);
+        demoted.retain(|_, until| *until > clock::now());
+        endpoints.sort_by_key(|one| one.mirrors.is_some() && demoted.contains_key(&one.base));
+        endpoints
+    }
+
+    fn demote(&self, mirror: &Endpoint, why: &str) {
+        let mut demoted = self.demoted.lock().unwrap_or_else(PoisonError::into_inner);
+        let until = clock::now() + MIRROR_DEMOTION;
+        if demoted.insert(mirror.base.clone(), until).is_none() {
+            tracing::warn!(
+                mirror = mirror.base,
+                why,
+                "registry mirror failed; trying it last"
+            );
+        }
     }
 
     /// A manifest or index, as its exact bytes.
@@ -146,7 +193,16 @@ impl Client {
         let path = format!("manifests/{version}");
         let mut headers = HeaderMap::new();
         headers.insert(header::ACCEPT, HeaderValue::from_static(MANIFESTS));
-        let answer = self.ask(name, &path, &headers, listener).await?;
+        let answer = match self.ask(name, &path, &headers, listener).await {
+            Err(PullError::Unknown {
+                image, registry, ..
+            }) => Err(PullError::Unknown {
+                image,
+                registry,
+                tags: self.tags(name).await,
+            }),
+            answer => answer,
+        }?;
         document(answer)
             .await
             .map_err(|why| self.unreachable(name, why))
@@ -170,7 +226,8 @@ impl Client {
             .await
     }
 
-    /// Asks the mirrors, then the registry itself, whose answer counts.
+    /// Tries each endpoint once per round, and pauses only between rounds. The registry's own
+    /// error is the one that is returned, and the rounds end once that is final.
     async fn ask(
         &self,
         name: &Name,
@@ -178,142 +235,123 @@ impl Client {
         headers: &HeaderMap,
         listener: Listener<'_>,
     ) -> Result<Response<Body>, PullError> {
-        let endpoints = self.endpoints(name);
-        let mut last = None;
-        for endpoint in &endpoints {
-            match self.ask_at(endpoint, name, path, headers, listener).await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => last = Some(error),
+        let (mut n_rounds, mut waited) = (0, Duration::ZERO);
+        loop {
+            let mut own = Failure::WantsTls;
+            for endpoint in self.endpoints(name) {
+                let is_mirror = endpoint.mirrors.is_some();
+                let is_probe = is_mirror && n_rounds == 0 && path.starts_with("manifests/");
+                let query = Query {
+                    name,
+                    path,
+                    headers,
+                    timeout: if is_probe {
+                        MIRROR_TIMEOUT
+                    } else {
+                        STALL_TIMEOUT
+                    },
+                };
+                match self.ask_at(&endpoint, query).await {
+                    Ok(answer) => return Ok(answer),
+                    Err(failure) if !is_mirror => own = failure,
+                    Err(Failure::Temporary(outage)) => self.demote(&endpoint, &outage.why),
+                    Err(Failure::Final(_) | Failure::WantsTls) => {}
+                }
             }
+            let outage = match own {
+                Failure::Temporary(outage) => outage,
+                Failure::Final(error) => return Err(error),
+                Failure::WantsTls => {
+                    let why = format!("it answered {}", StatusCode::BAD_REQUEST);
+                    return Err(self.unreachable(name, why));
+                }
+            };
+            let pause = PAUSE * 2_u32.pow(n_rounds);
+            let wait = outage.retry_after.unwrap_or(pause);
+            waited = waited.saturating_add(wait);
+            n_rounds += 1;
+            if waited > WAIT_MAX || n_rounds >= TRIES_MAX {
+                return Err(self.given_up(name, outage, wait));
+            }
+            let (registry, why, seconds) = (name.registry(), outage.why, wait.as_secs());
+            listener(format!("{registry}: {why}; trying again in {seconds} s"));
+            tokio::time::sleep(wait).await;
         }
-        let error = last.unwrap_or_else(|| self.unreachable(name, "nobody serves it".to_owned()));
-        let tags = match &error {
-            PullError::Unknown { .. } => self.tags(name, listener).await,
-            _ => Vec::new(),
-        };
-        Err(match error {
-            PullError::Unknown {
-                image, registry, ..
-            } => PullError::Unknown {
-                image,
-                registry,
-                tags,
-            },
-            other => other,
-        })
     }
 
+    /// One try, over TLS if the endpoint turns out not to accept plaintext.
     async fn ask_at(
         &self,
         endpoint: &Endpoint,
-        name: &Name,
-        path: &str,
-        headers: &HeaderMap,
-        listener: Listener<'_>,
-    ) -> Result<Response<Body>, PullError> {
+        query: Query<'_>,
+    ) -> Result<Response<Body>, Failure> {
+        let answer = self.ask_logged_in(endpoint, query).await;
+        let (Err(Failure::WantsTls), Some(host)) = (&answer, endpoint.base.strip_prefix("http://"))
+        else {
+            return answer;
+        };
+        let secure = Endpoint {
+            base: format!("https://{host}"),
+            mirrors: endpoint.mirrors.clone(),
+        };
+        self.ask_logged_in(&secure, query).await
+    }
+
+    /// Sends the request, and once more after answering a challenge.
+    async fn ask_logged_in(
+        &self,
+        endpoint: &Endpoint,
+        query: Query<'_>,
+    ) -> Result<Response<Body>, Failure> {
+        let Query { name, path, .. } = query;
         let whose = endpoint.mirrors.as_ref();
-        let query = whose.map_or_else(String::new, |registry| format!("?ns={registry}"));
-        let url = format!("{}/v2/{}/{path}{query}", endpoint.base, name.repository());
-        let (mut tries, mut waited, mut asked_who_we_are) = (0, Duration::ZERO, false);
+        let ns = whose.map_or_else(String::new, |registry| format!("?ns={registry}"));
+        let url = format!("{}/v2/{}/{path}{ns}", endpoint.base, name.repository());
+        let mut has_logged_in = false;
         loop {
-            let token = self.token(endpoint, name);
-            let answer = self.follow(&url, headers, token.as_ref()).await;
-            let answer = match answer {
-                Ok(answer) => answer,
-                Err(why) if tries + 1 < TRIES_MAX => {
-                    listener(format!(
-                        "{} does not answer ({why}); trying again",
-                        name.registry()
-                    ));
-                    tokio::time::sleep(PAUSE * 2_u32.pow(tries)).await;
-                    tries += 1;
-                    continue;
-                }
-                Err(why) => return Err(self.unreachable(name, why)),
-            };
+            let mut headers = query.headers.clone();
+            if let Some(token) = self.token(endpoint, name) {
+                headers.insert(header::AUTHORIZATION, token);
+            }
+            let answer = self.web.get(&url, &headers, query.timeout).await;
+            let answer = answer.map_err(Failure::silence)?;
+            if let Some(outage) = Failure::outage("it", &answer) {
+                return Err(outage);
+            }
             let status = answer.status();
-            match status {
+            let error = match status {
                 // What was wanted begins behind its end: whoever asked has it all, or too much.
                 StatusCode::RANGE_NOT_SATISFIABLE => return Ok(answer),
                 _ if status.is_success() => return Ok(answer),
-                StatusCode::UNAUTHORIZED if !asked_who_we_are => {
-                    asked_who_we_are = true;
-                    self.log_in(endpoint, name, answer.headers()).await?;
+                StatusCode::UNAUTHORIZED if !has_logged_in => {
+                    has_logged_in = true;
+                    self.log_in(endpoint, query, answer.headers()).await?;
+                    continue;
                 }
+                StatusCode::BAD_REQUEST => return Err(Failure::WantsTls),
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                    let why = format!("it answered {status}");
-                    return Err(self.refused(name, why));
+                    self.refused(name, format!("it answered {status}"))
                 }
-                StatusCode::NOT_FOUND => {
-                    return Err(PullError::Unknown {
-                        image: name.to_string(),
-                        registry: name.registry().to_owned(),
-                        tags: Vec::new(),
-                    });
-                }
-                _ if status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error() => {
-                    let pause = PAUSE * 2_u32.pow(tries.min(6));
-                    let wait = retry_after(answer.headers()).unwrap_or(pause);
-                    waited += wait;
-                    tries += 1;
-                    if waited > WAIT_MAX || tries >= TRIES_MAX {
-                        return Err(self.given_up(name, status, wait));
-                    }
-                    let registry = name.registry();
-                    listener(format!(
-                        "{registry} answered {status}; waiting for {} s",
-                        wait.as_secs()
-                    ));
-                    tokio::time::sleep(wait).await;
-                }
-                _ => return Err(self.unreachable(name, format!("it answered {status}"))),
-            }
+                StatusCode::NOT_FOUND => PullError::Unknown {
+                    image: name.to_string(),
+                    registry: name.registry().to_owned(),
+                    tags: Vec::new(),
+                },
+                _ => self.unreachable(name, format!("it answered {status}")),
+            };
+            return Err(Failure::Final(error));
         }
     }
 
-    fn given_up(&self, name: &Name, status: StatusCode, wait: Duration) -> PullError {
-        if status == StatusCode::TOO_MANY_REQUESTS {
+    fn given_up(&self, name: &Name, outage: Outage, wait: Duration) -> PullError {
+        if outage.is_rate_limit {
             return PullError::TooMany {
                 image: name.to_string(),
                 registry: name.registry().to_owned(),
                 wait,
             };
         }
-        self.unreachable(name, format!("it answered {status} again and again"))
-    }
-
-    /// Sends a request and follows redirections; who we are is told to the first host alone.
-    async fn follow(
-        &self,
-        url: &str,
-        headers: &HeaderMap,
-        token: Option<&HeaderValue>,
-    ) -> Result<Response<Body>, String> {
-        let first: Uri = url.parse().map_err(|_| format!("{url} is no address"))?;
-        let mut url = first.clone();
-        for _ in 0..=REDIRECTS_MAX {
-            let mut request = Request::new(Full::default());
-            *request.method_mut() = Method::GET;
-            *request.uri_mut() = url.clone();
-            *request.headers_mut() = headers.clone();
-            if let Some(token) = token.filter(|_| url.authority() == first.authority()) {
-                request
-                    .headers_mut()
-                    .insert(header::AUTHORIZATION, token.clone());
-            }
-            let answer = self.send(request).await?;
-            if !answer.status().is_redirection() {
-                return Ok(answer);
-            }
-            url = answers::redirected(&url, answer.headers())?;
-        }
-        Err(format!("it redirects more than {REDIRECTS_MAX} times"))
-    }
-
-    async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Body>, String> {
-        tokio::time::timeout(STALL_TIMEOUT, (self.web.0)(request))
-            .await
-            .map_err(|_| format!("no answer within {} s", STALL_TIMEOUT.as_secs()))?
+        self.unreachable(name, outage.why)
     }
 
     fn token(&self, endpoint: &Endpoint, name: &Name) -> Option<HeaderValue> {
@@ -327,10 +365,11 @@ impl Client {
     async fn log_in(
         &self,
         endpoint: &Endpoint,
-        name: &Name,
+        query: Query<'_>,
         headers: &HeaderMap,
-    ) -> Result<(), PullError> {
-        let refused = |why: String| self.refused(name, why);
+    ) -> Result<(), Failure> {
+        let name = query.name;
+        let refused = |why: String| Failure::Final(self.refused(name, why));
         // A mirror is another host: nobody gave us credentials for it by naming the original.
         let host = match &endpoint.mirrors {
             Some(_) => endpoint.base.split_once("://").map_or("", |(_, host)| host),
@@ -351,8 +390,8 @@ impl Client {
             }) => {
                 let scope =
                     scope.unwrap_or_else(|| format!("repository:{}:pull", name.repository()));
-                let token = self.buy(&realm, service.as_deref(), &scope, login).await;
-                let token = token.map_err(refused)?;
+                let token = self.buy(query, &realm, service.as_deref(), &scope, login);
+                let token = token.await?;
                 (
                     format!("Bearer {}", token.value),
                     token.lives.unwrap_or(TOKEN_LIVES),
@@ -378,49 +417,62 @@ impl Client {
     /// Gets a token from the token server that a registry named.
     async fn buy(
         &self,
+        query: Query<'_>,
         realm: &str,
         service: Option<&str>,
         scope: &str,
         login: Option<Login>,
-    ) -> Result<Token, String> {
+    ) -> Result<Token, Failure> {
+        let refused = |why: String| Failure::Final(self.refused(query.name, why));
+        let invalid = |error: &dyn std::fmt::Display| {
+            refused(format!("it names the token server {realm:?}: {error}"))
+        };
+        let silence = |why| Failure::silence(format!("its token server failed: {why}"));
+        let mut url = url::Url::parse(realm).map_err(|error| invalid(&error))?;
         let mut fields = vec![("scope", scope)];
         fields.extend(service.map(|service| ("service", service)));
-        let request = match &login {
-            Some(Login::Identity(token)) => {
-                let more = [("grant_type", "refresh_token"), ("client_id", "allotment")];
-                fields.extend(more);
-                fields.push(("refresh_token", token));
-                Request::post(realm)
-                    .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
-                    .body(Full::from(answers::form(&fields)))
+        let answer = if let Some(Login::Identity(token)) = &login {
+            fields.extend([("grant_type", "refresh_token"), ("client_id", "allotment")]);
+            fields.push(("refresh_token", token));
+            let request = Request::post(realm)
+                .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
+                .body(Full::from(answers::form(&fields)));
+            let request = request.map_err(|error| invalid(&error))?;
+            self.web.send(request, query.timeout).await
+        } else {
+            let mut headers = HeaderMap::new();
+            if let Some(Login::Password(user, password)) = &login
+                && let Ok(value) = HeaderValue::try_from(basic(user, password))
+            {
+                headers.insert(header::AUTHORIZATION, value);
             }
-            login => {
-                let mark = if realm.contains('?') { '&' } else { '?' };
-                let mut request = Request::get(format!("{realm}{mark}{}", answers::form(&fields)));
-                if let Some(Login::Password(user, password)) = login {
-                    request = request.header(header::AUTHORIZATION, basic(user, password));
-                }
-                request.body(Full::default())
-            }
+            url.query_pairs_mut().extend_pairs(&fields);
+            self.web.get(url.as_str(), &headers, query.timeout).await
         };
-        let request =
-            request.map_err(|error| format!("it names the token server {realm:?}: {error}"))?;
-        let answer = self.send(request).await?;
+        let answer = answer.map_err(silence)?;
+        if let Some(outage) = Failure::outage("its token server", &answer) {
+            return Err(outage);
+        }
         let status = answer.status();
         if !status.is_success() {
-            return Err(format!("its token server answered {status}"));
+            return Err(refused(format!("its token server answered {status}")));
         }
-        Token::read(&document(answer).await?)
+        Token::read(&document(answer).await.map_err(silence)?).map_err(refused)
     }
 
     /// Which tags there are, to help whoever named another one.
-    async fn tags(&self, name: &Name, listener: Listener<'_>) -> Vec<String> {
-        let Some(own) = self.endpoints(name).pop() else {
+    async fn tags(&self, name: &Name) -> Vec<String> {
+        let mut endpoints = self.endpoints(name).into_iter();
+        let Some(own) = endpoints.find(|endpoint| endpoint.mirrors.is_none()) else {
             return Vec::new();
         };
-        let plain = HeaderMap::new();
-        let listed = self.ask_at(&own, name, "tags/list", &plain, listener);
-        let Ok(answer) = listed.await else {
+        let query = Query {
+            name,
+            path: "tags/list",
+            headers: &HeaderMap::new(),
+            timeout: STALL_TIMEOUT,
+        };
+        let Ok(answer) = self.ask_at(&own, query).await else {
             return Vec::new();
         };
         document(answer)
@@ -443,6 +495,17 @@ impl Client {
             why,
         }
     }
+}
+
+/// Whether `host[:port]` is this machine.
+fn is_loopback(host: &str) -> bool {
+    let name = match host.strip_prefix('[') {
+        Some(rest) => rest.split(']').next(),
+        None => host.split(':').next(),
+    };
+    let name = name.unwrap_or_default();
+    matches!(name, "localhost" | "localhost.localdomain")
+        || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 fn basic(user: &str, password: &str) -> String {

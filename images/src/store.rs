@@ -104,6 +104,17 @@ struct Index {
     has_unneeded: bool,
 }
 
+impl Index {
+    /// The size of the layers that belong to an image.
+    fn needed_bytes(&self) -> u64 {
+        let images = self.images.values();
+        let needed: BTreeSet<&String> = images.flat_map(|(image, _)| &image.layers).collect();
+        let layers = self.layers.values();
+        let layers = layers.filter(|(name, _)| needed.contains(name));
+        layers.map(|(_, bytes)| bytes).sum()
+    }
+}
+
 /// The images of one agent.
 #[derive(Debug)]
 pub struct Store {
@@ -260,6 +271,15 @@ impl Store {
         Some((root, pin))
     }
 
+    /// Keeps the image with this id from being deleted, even if it is stored only later.
+    pub(crate) fn hold(self: &Arc<Self>, id: &str) -> Pin {
+        *self.index().pins.entry(id.to_owned()).or_default() += 1;
+        Pin {
+            store: Arc::clone(self),
+            id: id.to_owned(),
+        }
+    }
+
     fn record_of(&self, id: &str) -> PathBuf {
         let name = id.replace(':', "-");
         self.folder.join("images").join(format!("{name}.json"))
@@ -350,24 +370,26 @@ impl Store {
     /// returns them. Blocks.
     pub fn sweep(&self, bytes: u64) -> Vec<Image> {
         let mut gone = Vec::new();
-        while self.used_bytes() > bytes {
-            let index = self.index();
-            let free = index
-                .images
-                .values()
-                .filter(|(image, _)| !index.pins.contains_key(&image.id));
-            let oldest = free
-                .min_by_key(|(_, used)| *used)
-                .map(|(image, _)| image.clone());
-            drop(index);
-            let Some(image) = oldest else {
+        let mut index = self.index();
+        // Layers outlive their images while a pull runs, so only those that images need count.
+        while index.needed_bytes() > bytes {
+            let images = index.images.values();
+            let free = images.filter(|(image, _)| !index.pins.contains_key(&image.id));
+            let Some((image, _)) = free.min_by_key(|(_, used)| *used).cloned() else {
                 break;
             };
-            if self.remove(&image.id).is_err() {
+            if let Err(error) = fs::remove_file(self.record_of(&image.id)) {
+                tracing::warn!(image = ?image.names, %error, "cannot delete an unused image");
                 break;
             }
+            index.images.remove(&image.id);
             gone.push(image);
         }
+        if let Err(error) = self.delete_unneeded(&mut index) {
+            tracing::warn!(%error, "cannot delete unused layers");
+        }
+        drop(index);
+        self.empty_trash();
         gone
     }
 
@@ -598,6 +620,18 @@ mod tests {
         assert!(store.layer("1").is_some());
         drop(pulling);
         assert_eq!(store.layer("1"), None);
+    }
+
+    #[test]
+    fn a_sweep_during_a_pull_deletes_no_more_images_than_necessary() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::open(folder.path()).unwrap();
+        let oldest = image(&store, "a", &["1"]);
+        image(&store, "b", &["2"]);
+        let pulling = store.pulling();
+        assert_eq!(store.sweep(10), [oldest]);
+        drop(pulling);
+        assert_eq!(store.used_bytes(), 10);
     }
 
     #[test]

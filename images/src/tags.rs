@@ -3,7 +3,8 @@
 use crate::errors::PullError;
 use crate::name::Name;
 use crate::pull::digest_of;
-use crate::registry::{Client, Registries, Web};
+use crate::registry::{Client, Registries};
+use crate::web::Web;
 
 /// Asks registries for the digests of tags, and brings nothing.
 #[derive(Debug)]

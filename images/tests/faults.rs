@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex};
 
 use allotment_images::layer::Limits;
 use allotment_images::login::{DockerConfig, Logins};
-use allotment_images::registry::Body;
 use allotment_images::store::Store;
-use allotment_images::{Images, Name, PullError, Registries, Web};
+use allotment_images::web::Body;
+use allotment_images::{Images, Name, PullError, Registries, Tags, Web};
 use bytes::Bytes;
 use futures_util::{FutureExt, stream};
 use http::{Request, Response, header};
@@ -58,6 +58,12 @@ struct Made {
 impl Made {
     fn new() -> Self {
         let mut tar = tar::Builder::new(Vec::new());
+        // As `git archive` begins; every pull here must skip it.
+        let mut global = tar::Header::new_ustar();
+        global.set_entry_type(tar::EntryType::XGlobalHeader);
+        global.set_size(13);
+        tar.append_data(&mut global, "pax_global_header", &b"13 comment=a\n"[..])
+            .unwrap();
         let mut header = tar::Header::new_ustar();
         header.set_size(300_000);
         header.set_mode(0o644);
@@ -379,4 +385,123 @@ async fn a_cached_private_image_needs_credentials_that_its_registry_accepts() {
         team(user).pull(&name(), false).await.unwrap();
     }
     assert_eq!(*heard.lock().unwrap(), []);
+}
+
+#[tokio::test]
+async fn a_pulled_image_survives_sweeps_until_it_is_dropped() {
+    if !is_root() {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let web = web(&Heard::default(), Box::new(|_, _| None));
+    let images = images(web, folder.path(), Registries::default());
+    // Downloaded, cached, and confirmed by the registry.
+    for anew in [false, false, true] {
+        let pulled = images.pull(&name(), anew).await.unwrap();
+        assert_eq!(images.store().sweep(0), []);
+        let layer = images.store().layers_dir().join(&pulled.layers[0]);
+        let files = std::fs::read_dir(layer).unwrap();
+        let files: Vec<_> = files.map(|file| file.unwrap().file_name()).collect();
+        assert_eq!(files, ["file"]);
+    }
+    assert_eq!(images.store().sweep(0).len(), 1);
+}
+
+/// A registry with the mirror `mirror.example`.
+fn mirrored(web: Web) -> Tags {
+    let mirrors = vec!["mirror.example".to_owned()];
+    let registries = Registries {
+        mirrors: [("reg.example".to_owned(), mirrors)].into(),
+        ..Registries::default()
+    };
+    Tags::new(web, registries)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_mirror_is_tried_once() {
+    for (fault, virtual_seconds) in [("refuses", 0), ("503", 0), ("hangs", 5)] {
+        let hosts = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&hosts);
+        let tags = mirrored(Web::new(move |request| {
+            let host = request.uri().host().unwrap().to_owned();
+            log.lock().unwrap().push(host.clone());
+            async move {
+                match fault {
+                    _ if host == "reg.example" => Ok(status(200, &[])),
+                    "refuses" => Err("connection refused".to_owned()),
+                    "503" => Ok(status(503, &[("retry-after", "30")])),
+                    _ => std::future::pending().await,
+                }
+            }
+            .boxed()
+        }));
+        let began = tokio::time::Instant::now();
+        tags.digest(&name()).await.unwrap();
+        tags.digest(&name()).await.unwrap();
+        assert_eq!(began.elapsed().as_secs(), virtual_seconds, "{fault}");
+        let expected = ["mirror.example", "reg.example", "reg.example"];
+        assert_eq!(*hosts.lock().unwrap(), expected, "{fault}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mirror_is_tried_again_while_its_registry_is_down() {
+    let faults = Mutex::new(vec![503]);
+    let special = move |url: &str, _: Option<&str>| {
+        let code = if url.starts_with("https://reg.example") {
+            502
+        } else {
+            faults.lock().unwrap().pop()?
+        };
+        Some(status(code, &[]))
+    };
+    let tags = mirrored(web(&Heard::default(), Box::new(special)));
+    let digest = tags.digest(&name()).await.unwrap();
+    assert_eq!(digest, hash(Made::new().manifest.as_bytes()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_server_is_retried_only_for_temporary_errors() {
+    let digest = async |faults: &[u16]| {
+        let faults = Mutex::new(faults.to_vec());
+        let special = move |url: &str, who: Option<&str>| {
+            if url.starts_with("https://auth.example/") {
+                let fault = faults.lock().unwrap().pop().map(|code| status(code, &[]));
+                return fault.or_else(|| Some(Response::new(full(r#"{"token": "t"}"#))));
+            }
+            let challenge = (
+                "www-authenticate",
+                "Bearer realm=\"https://auth.example/t\"",
+            );
+            who.is_none().then(|| status(401, &[challenge]))
+        };
+        let web = web(&Heard::default(), Box::new(special));
+        Tags::new(web, Registries::default()).digest(&name()).await
+    };
+    digest(&[503, 429]).await.unwrap();
+    let down = digest(&[503; 5]).await.unwrap_err();
+    assert!(down.is_temporary(), "{down}");
+    assert!(down.to_string().contains("token server answered 503"));
+    let denied = digest(&[401]).await.unwrap_err();
+    assert!(matches!(denied, PullError::Refused { .. }), "{denied}");
+}
+
+#[tokio::test]
+async fn only_loopback_gets_plaintext_and_may_still_require_tls() {
+    for (registry, schemes) in [
+        ("127.0.0.1:5000", &["http", "https"][..]),
+        ("localhost:5000", &["http", "https"]),
+        ("localhost.example", &["https"]),
+        ("127.example", &["https"]),
+    ] {
+        let heard = Heard::default();
+        let special =
+            |url: &str, _: Option<&str>| url.starts_with("http:").then(|| status(400, &[]));
+        let tags = Tags::new(web(&heard, Box::new(special)), Registries::default());
+        let name = format!("{registry}/app:1").parse().unwrap();
+        tags.digest(&name).await.unwrap();
+        let heard = heard.lock().unwrap();
+        let used = heard.iter().filter_map(|(url, ..)| url.split(':').next());
+        assert_eq!(used.collect::<Vec<_>>(), schemes, "{registry}");
+    }
 }

@@ -164,11 +164,16 @@ struct Unpacker {
 
 impl Unpacker {
     fn tar(&mut self, from: Box<dyn Read>) -> Result<(), String> {
+        use tar::EntryType as Type;
         let damaged = |error: io::Error| format!("the archive is damaged: {error}");
         let mut archive = tar::Archive::new(from);
         for entry in archive.entries().map_err(damaged)? {
             let mut entry = entry.map_err(damaged)?;
             self.budget.entry()?;
+            // Its name is no path of the archive: GNU tar writes `/tmp/GlobalHead.1`.
+            if entry.header().entry_type() == Type::XGlobalHeader {
+                continue;
+            }
             let path = checked(&entry.path().map_err(damaged)?)?;
             let header = entry.header();
             let mode = header.mode().unwrap_or(0o644);
@@ -176,9 +181,8 @@ impl Unpacker {
                 .link_name()
                 .map_err(damaged)?
                 .map(|link| link.into_owned());
-            use tar::EntryType as Type;
             match (header.entry_type(), path, link) {
-                (Type::XGlobalHeader, ..) | (Type::Directory, None, _) => {}
+                (Type::Directory, None, _) => {}
                 (Type::Directory, Some(path), _) => self.folder(&path, mode)?,
                 (Type::Regular | Type::Continuous | Type::GNUSparse, Some(path), _) => {
                     self.file(&path, mode, &mut entry)?;
@@ -444,6 +448,28 @@ mod tests {
         header.set_size(data.len() as u64);
         header.set_cksum();
         (header, data.to_vec())
+    }
+
+    #[test]
+    fn a_global_pax_header_is_skipped_whatever_its_name() {
+        use tar::EntryType as Type;
+        let (folder, done) = unpack(|builder| {
+            for (header, data) in [
+                raw(
+                    Type::XGlobalHeader,
+                    "/tmp/GlobalHead.1",
+                    "",
+                    0o644,
+                    b"13 comment=a\n",
+                ),
+                raw(Type::Regular, "file", "", 0o644, b"text"),
+            ] {
+                builder.append(&header, &data[..]).unwrap();
+            }
+        });
+        done.unwrap();
+        let file = folder.path().join("sandbox/file");
+        assert_eq!(std::fs::read(file).unwrap(), b"text");
     }
 
     #[test]

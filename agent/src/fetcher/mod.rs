@@ -1,34 +1,35 @@
 //! The fetcher: brings the files that a task names into its sandbox before it starts.
 //!
 //! - [`place`]: where a file goes. [`local`]: files of this machine.
-//! - [`download`]: `http(s)`; [`location`] reads addresses, [`proxy`] stands between.
+//! - [`download`]: `http(s)`, over the connections of [`client`], which image pulls use too.
+//!   [`proxy`] chooses a proxy, and [`trust`] verifies servers.
 //! - [`cache`]: one download for many tasks. [`extract`]: archives.
 //!
 //! A failed fetch fails the launch with the URI and the reason; nothing half-fetched is left.
 
 mod cache;
+mod client;
 mod download;
 mod extract;
 mod local;
-mod location;
 mod place;
 mod proxy;
+mod trust;
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::sync::Arc;
+use std::time::Duration;
 
 use allotment_images::Web;
-use http_body_util::BodyExt;
 
 use super::containerizer::{act_as, with_fs_user};
 use super::core::launch::Uri;
 use cache::Cache;
-use download::Downloader;
+pub(crate) use client::web;
 use extract::{Kind, Limits};
 use place::{Partial, base_name, output_name};
 pub use proxy::Proxies;
@@ -63,16 +64,12 @@ impl Default for FetcherSettings {
     }
 }
 
-/// Made when it is first needed, and again when the file of authorities has changed, as the agent's
-/// credentials do in a CA rotation. The time is that file's.
-type Made = Mutex<Option<(Option<SystemTime>, Downloader)>>;
-
 /// Brings files into sandboxes.
 #[derive(Debug, Clone)]
 pub(crate) struct Fetcher {
     settings: FetcherSettings,
     cache: Arc<Cache>,
-    downloader: Arc<Made>,
+    web: Web,
 }
 
 impl Fetcher {
@@ -83,8 +80,8 @@ impl Fetcher {
     pub(crate) fn new(settings: FetcherSettings, work_dir: &Path) -> io::Result<Self> {
         Ok(Self {
             cache: Arc::new(Cache::new(&work_dir.join("fetch"), settings.cache_size)?),
+            web: web(settings.clone()),
             settings,
-            downloader: Arc::default(),
         })
     }
 
@@ -169,11 +166,10 @@ impl Fetcher {
             stall_timeout,
             ..
         } = self.settings;
-        if location::is_http(&uri.value) {
+        if download::is_http(&uri.value) {
             let mode = if executable { 0o755 } else { 0o644 };
-            return self
-                .downloader()?
-                .download(&uri.value, partial, mode, size_max, stall_timeout)
+            let web = &self.web;
+            return download::download(web, &uri.value, partial, mode, size_max, stall_timeout)
                 .await;
         }
         let source = source_path(&uri.value)?.to_owned();
@@ -182,13 +178,9 @@ impl Fetcher {
             .await
     }
 
-    fn downloader(&self) -> Result<Downloader, String> {
-        made(&self.downloader, &self.settings)
-    }
-
     /// The web as images come over it: by the same proxies, with the same authorities.
     pub(crate) fn web(&self) -> Web {
-        web_over(Arc::clone(&self.downloader), self.settings.clone())
+        self.web.clone()
     }
 
     async fn unpack(
@@ -224,36 +216,6 @@ impl Fetcher {
         let mode = local::mode(mode, uri.executable);
         on_a_thread(move || local::copy_open(file, partial, mode, size_max).map(drop)).await
     }
-}
-
-/// The web as a fetcher with these settings reaches it.
-pub(crate) fn web(settings: FetcherSettings) -> Web {
-    web_over(Arc::default(), settings)
-}
-
-fn web_over(client: Arc<Made>, settings: FetcherSettings) -> Web {
-    let shared = Arc::new((client, settings));
-    Web::new(move |request| {
-        let shared = Arc::clone(&shared);
-        Box::pin(async move {
-            let (client, settings) = &*shared;
-            let response = made(client, settings)?.ask(request).await?;
-            Ok(response.map(|body| body.map_err(|error| download::chain(&error)).boxed()))
-        })
-    })
-}
-
-fn made(client: &Made, settings: &FetcherSettings) -> Result<Downloader, String> {
-    let file = settings.authorities.as_deref();
-    let modified = file.and_then(|file| file.metadata().ok()?.modified().ok());
-    let mut made = client.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some((_, downloader)) = made.as_ref().filter(|(at, _)| *at == modified) {
-        return Ok(downloader.clone());
-    }
-    let proxies = settings.proxies.clone();
-    let downloader = Downloader::new(file, proxies.unwrap_or_else(Proxies::from_environment))?;
-    *made = Some((modified, downloader.clone()));
-    Ok(downloader)
 }
 
 /// The path that a URI without `http` names.

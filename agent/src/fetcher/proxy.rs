@@ -1,21 +1,11 @@
 //! Proxies between this machine and the web, named by the agent's environment as for curl.
 
+use std::fmt;
 use std::net::IpAddr;
-use std::sync::Arc;
 
-use allotment_security::http::{self as client, Body};
-use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, Uri, header};
-use http_body_util::Full;
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
-use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-
-use super::download::{basic, chain};
+use allotment_images::web::login_in;
+use http::{HeaderValue, Uri};
+use url::Url;
 
 /// Which proxies to ask for files. This machine itself is always asked directly.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -51,7 +41,14 @@ impl Proxies {
     }
 
     /// The proxy to ask for `uri`; `None`: nobody stands between.
-    pub(super) fn of(&self, uri: &Uri) -> Option<&str> {
+    ///
+    /// # Errors
+    /// The proxy's address is invalid.
+    pub(super) fn for_uri(&self, uri: &Uri) -> Result<Option<Proxy>, String> {
+        self.of(uri).map(Proxy::parse).transpose()
+    }
+
+    fn of(&self, uri: &Uri) -> Option<&str> {
         let proxy = match uri.scheme_str() {
             Some("https") => self.https.as_deref(),
             _ => self.http.as_deref(),
@@ -101,117 +98,42 @@ fn is_in(ip: IpAddr, network: &str) -> bool {
     ip_len == base_len && length <= ip_len && differ.unwrap_or(0) == 0
 }
 
-/// Asks `proxy` for what `request` names.
-///
-/// # Errors
-/// Why it could not be had, as a clause that names the proxy.
-pub(super) async fn get(
-    proxy: &str,
-    request: Request<Full<Bytes>>,
-    tls: &Arc<ClientConfig>,
-) -> Result<Response<Incoming>, String> {
-    let failed = |why: String| format!("the proxy {} {why}", without_password(proxy));
-    let address = match proxy.split_once("://") {
-        Some(("http", address)) => address,
-        Some((scheme, _)) => {
-            let why =
-                format!("is reached by {scheme}://, which is not supported; name one by http://");
-            return Err(failed(why));
+/// An HTTP proxy.
+#[derive(Debug)]
+pub(super) struct Proxy {
+    /// `http://host:port`.
+    pub(super) address: Uri,
+    /// The value of `Proxy-Authorization`.
+    pub(super) login: Option<HeaderValue>,
+}
+
+impl Proxy {
+    fn parse(text: &str) -> Result<Self, String> {
+        /// As for curl.
+        const DEFAULT_PORT: u16 = 1080;
+        let without_password = text.rsplit_once('@').map_or(text, |(_, address)| address);
+        let invalid = |why: &dyn fmt::Display| {
+            format!("the proxy {without_password} cannot be used: {why}; write http://HOST:PORT")
+        };
+        let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
+        if scheme != "http" {
+            return Err(invalid(&format!("{scheme}:// is not supported")));
         }
-        None => proxy,
-    };
-    let address: Uri = format!("http://{}", address.trim_end_matches('/'))
-        .parse()
-        .map_err(|error| failed(format!("has no address: {error}")))?;
-    let host = address.host().unwrap_or_default().trim_matches(['[', ']']);
-    // curl's default.
-    let port = address.port_u16().unwrap_or(1080);
-    let stream = TcpStream::connect((host, port)).await;
-    let stream = stream.map_err(|error| failed(format!("cannot be reached: {error}")))?;
-    let authorization = basic(&address);
-    let target = request.uri().clone();
-    if target.scheme_str() == Some("https") {
-        let stream = tunnel(stream, &target, authorization)
-            .await
-            .map_err(failed)?;
-        let name = target.host().unwrap_or_default().trim_matches(['[', ']']);
-        let name = ServerName::try_from(name.to_owned()).map_err(|error| error.to_string())?;
-        let stream = TlsConnector::from(Arc::clone(tls))
-            .connect(name, stream)
-            .await;
-        return ask(stream.map_err(|error| chain(&error))?, request, false).await;
+        // With the scheme `http`, an explicit port 80 could not be told from none.
+        let url = Url::parse(&format!("proxy://{rest}")).map_err(|error| invalid(&error))?;
+        let host = url.host_str().unwrap_or_default();
+        let address = format!("http://{host}:{}", url.port().unwrap_or(DEFAULT_PORT));
+        Ok(Self {
+            address: address.parse().map_err(|error| invalid(&error))?,
+            login: login_in(&url),
+        })
     }
-    let mut request = request;
-    if let Some(authorization) = authorization {
-        let headers = request.headers_mut();
-        headers.insert(header::PROXY_AUTHORIZATION, authorization);
-    }
-    ask(stream, request, true).await.map_err(failed)
 }
 
-/// A connection through the proxy to the host of `target`.
-async fn tunnel(
-    stream: TcpStream,
-    target: &Uri,
-    authorization: Option<HeaderValue>,
-) -> Result<TokioIo<hyper::upgrade::Upgraded>, String> {
-    let host = target.host().unwrap_or_default();
-    let authority = format!("{host}:{}", target.port_u16().unwrap_or(443));
-    let mut request = Request::builder()
-        .method(Method::CONNECT)
-        .uri(&authority)
-        .header(header::HOST, &authority);
-    if let Some(authorization) = authorization {
-        request = request.header(header::PROXY_AUTHORIZATION, authorization);
+impl fmt::Display for Proxy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.address.to_string().trim_end_matches('/'))
     }
-    let request = request
-        .body(Body::empty())
-        .map_err(|error| error.to_string())?;
-    let response = client::ask(Box::pin(stream), request).await;
-    let response = response.map_err(|error| chain(&error))?;
-    if !response.status().is_success() {
-        return Err(format!(
-            "answered {} when asked for a way to {authority}",
-            response.status()
-        ));
-    }
-    let upgraded = hyper::upgrade::on(response).await;
-    upgraded.map(TokioIo::new).map_err(|error| chain(&error))
-}
-
-/// Sends a request on a connection of its own; to a proxy with the whole address in its first line.
-async fn ask<S>(
-    stream: S,
-    mut request: Request<Full<Bytes>>,
-    of_proxy: bool,
-) -> Result<Response<Incoming>, String>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let target = request.uri().clone();
-    let host = target.host().unwrap_or_default();
-    let authority = match target.port_u16() {
-        Some(port) => format!("{host}:{port}"),
-        None => host.to_owned(),
-    };
-    let path = target.path_and_query().map_or("/", |path| path.as_str());
-    let line = if of_proxy {
-        format!("http://{authority}{path}")
-    } else {
-        path.to_owned()
-    };
-    *request.uri_mut() = line
-        .parse()
-        .map_err(|_| format!("cannot be asked for {line}"))?;
-    let host = HeaderValue::try_from(authority).map_err(|error| error.to_string())?;
-    request.headers_mut().insert(header::HOST, host);
-    let response = client::ask(Box::pin(stream), request.map(Body::new)).await;
-    response.map_err(|error| chain(&error))
-}
-
-/// A proxy's address as it may be shown.
-fn without_password(proxy: &str) -> &str {
-    proxy.rsplit_once('@').map_or(proxy, |(_, address)| address)
 }
 
 #[cfg(test)]
@@ -256,5 +178,20 @@ mod tests {
             ..proxies
         };
         assert_eq!(all.of(&"http://elsewhere/x".parse().unwrap()), None);
+    }
+
+    #[test]
+    fn a_proxy_is_read_as_curl_does_and_shown_without_its_password() {
+        for (text, shown, login) in [
+            ("one", "http://one:1080", None),
+            ("http://u:p@two:80/", "http://two:80", Some("Basic dTpw")),
+            ("[fd00::1]:3128", "http://[fd00::1]:3128", None),
+        ] {
+            let proxy = Proxy::parse(text).unwrap();
+            assert_eq!(proxy.to_string(), shown);
+            assert_eq!(proxy.login, login.map(HeaderValue::from_static));
+        }
+        let error = Proxy::parse("socks5://u:secret@one").unwrap_err();
+        assert!(error.contains("socks5://") && !error.contains("secret"));
     }
 }

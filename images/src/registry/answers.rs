@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, Uri, header};
+use http::{HeaderMap, header};
 use serde::Deserialize;
 
 /// How a registry wants to know who we are.
@@ -110,42 +110,8 @@ pub(super) fn tags_in(text: &[u8]) -> Vec<String> {
 
 /// Fields as a query or form.
 pub(super) fn form(fields: &[(&str, &str)]) -> String {
-    let escaped = |text: &str| -> String {
-        let bytes = text.bytes().map(|byte| match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                char::from(byte).to_string()
-            }
-            byte => format!("%{byte:02X}"),
-        });
-        bytes.collect()
-    };
-    let fields = fields
-        .iter()
-        .map(|(name, value)| format!("{name}={}", escaped(value)));
-    fields.collect::<Vec<_>>().join("&")
-}
-
-/// Where a redirection leads; never from an encrypted connection to an open one.
-pub(super) fn redirected(from: &Uri, headers: &HeaderMap) -> Result<Uri, String> {
-    let to = headers
-        .get(header::LOCATION)
-        .and_then(|to| to.to_str().ok());
-    let to = to.ok_or("it redirects to nowhere")?;
-    let absolute = if to.starts_with('/') && !to.starts_with("//") {
-        let authority = from.authority().map_or("", |authority| authority.as_str());
-        format!("{}://{authority}{to}", from.scheme_str().unwrap_or("https"))
-    } else if let Some(rest) = to.strip_prefix("//") {
-        format!("{}://{rest}", from.scheme_str().unwrap_or("https"))
-    } else {
-        to.to_owned()
-    };
-    let uri: Uri = absolute
-        .parse()
-        .map_err(|_| format!("it redirects to {to:?}, which is no address"))?;
-    match (from.scheme_str(), uri.scheme_str()) {
-        (_, Some("https")) | (Some("http"), Some("http")) => Ok(uri),
-        _ => Err(format!("it redirects to {to:?}, which is not encrypted")),
-    }
+    let mut form = url::form_urlencoded::Serializer::new(String::new());
+    form.extend_pairs(fields).finish()
 }
 
 #[cfg(test)]
@@ -186,17 +152,6 @@ mod tests {
             ("t", Some(Duration::from_secs(300)))
         );
         assert!(Token::read(b"{}").is_err() && Token::read(b"<html>").is_err());
-    }
-
-    #[test]
-    fn a_redirection_stays_encrypted() {
-        let to = |from: &str, to: &'static str| {
-            redirected(&from.parse().unwrap(), &headers(header::LOCATION, &[to]))
-                .map(|uri| uri.to_string())
-        };
-        assert_eq!(to("https://a/x", "/y").unwrap(), "https://a/y");
-        assert_eq!(to("http://a/x", "https://b/y").unwrap(), "https://b/y");
-        assert!(to("https://a/x", "http://b/y").is_err());
     }
 
     #[test]

@@ -312,7 +312,7 @@ impl Provisioner {
         &self,
         (container, image): (&ContainerId, &Image),
         news: &mpsc::Sender<Input>,
-    ) -> Result<allotment_images::Image, String> {
+    ) -> Result<allotment_images::Pulled, String> {
         let images = match &image.login {
             None => self.0.images.clone(),
             Some(login) => {

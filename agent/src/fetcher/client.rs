@@ -1,0 +1,170 @@
+//! The connection pool behind downloads and image pulls: hyper's client with TLS and proxies.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::SystemTime;
+
+use allotment_images::Web;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::uri::Scheme;
+use http::{Uri, header};
+use http_body_util::{BodyExt, Full};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tonic::codegen::Service;
+
+use super::{FetcherSettings, Proxies, trust};
+
+type Pool = Client<HttpsConnector<Connector>, Full<Bytes>>;
+
+/// Created at first use, and again when the CA file has changed, as the agent's credentials do in
+/// a CA rotation. The time is that file's.
+type Cached = Mutex<Option<(Option<SystemTime>, Pool)>>;
+
+/// An HTTP client with these settings' proxies and certificate authorities.
+pub(crate) fn web(settings: FetcherSettings) -> Web {
+    let proxies = Arc::new(settings.proxies.unwrap_or_else(Proxies::from_environment));
+    let cached = Cached::default();
+    Web::new(move |mut request| {
+        let pool = pool(&cached, settings.authorities.as_deref(), &proxies);
+        let proxy = proxies.for_uri(request.uri());
+        Box::pin(async move {
+            // Inside a tunnel the header would reach the server instead of the proxy.
+            if let Some(login) = proxy?.and_then(|proxy| proxy.login)
+                && !is_tls(request.uri())
+            {
+                let headers = request.headers_mut();
+                headers.insert(header::PROXY_AUTHORIZATION, login);
+            }
+            let response = pool?.request(request).await;
+            let response = response.map_err(|error| chain(&error))?;
+            Ok(response.map(|body| body.map_err(|error| chain(&error)).boxed()))
+        })
+    })
+}
+
+fn pool(
+    cached: &Cached,
+    authorities: Option<&std::path::Path>,
+    proxies: &Arc<Proxies>,
+) -> Result<Pool, String> {
+    let modified = authorities.and_then(|file| file.metadata().ok()?.modified().ok());
+    let mut cached = cached.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((_, pool)) = cached.as_ref().filter(|(at, _)| *at == modified) {
+        return Ok(pool.clone());
+    }
+    let connector = HttpsConnectorBuilder::new()
+        .with_tls_config(trust::config(authorities)?)
+        .https_or_http()
+        .enable_http1()
+        .wrap_connector(Connector(Arc::clone(proxies)));
+    let pool = Client::builder(TokioExecutor::new()).build(connector);
+    *cached = Some((modified, pool.clone()));
+    Ok(pool)
+}
+
+fn is_tls(uri: &Uri) -> bool {
+    uri.scheme() == Some(&Scheme::HTTPS)
+}
+
+/// An error with its causes.
+fn chain(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    let causes: Vec<String> = causes.map(ToString::to_string).collect();
+    causes.join(": ")
+}
+
+/// Opens a TCP connection to a server, to its proxy, or through a tunnel.
+#[derive(Clone)]
+struct Connector(Arc<Proxies>);
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Stream>;
+    type Error = String;
+    type Future = BoxFuture<'static, Result<Self::Response, String>>;
+
+    /// The connectors behind it are always ready.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), String>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let proxy = self.0.for_uri(&uri);
+        let mut direct = HttpConnector::new();
+        direct.enforce_http(false);
+        Box::pin(async move {
+            let proxy = proxy?;
+            let is_proxied = proxy.is_some() && !is_tls(&uri);
+            let tcp = match proxy {
+                None => direct.call(uri).await.map_err(|error| chain(&error)),
+                Some(proxy) if is_proxied => {
+                    let failed = |why| format!("the proxy {proxy} cannot be reached: {why}");
+                    let tcp = direct.call(proxy.address.clone()).await;
+                    tcp.map_err(|error| failed(chain(&error)))
+                }
+                Some(proxy) => {
+                    let mut tunnel = Tunnel::new(proxy.address.clone(), direct);
+                    if let Some(login) = &proxy.login {
+                        tunnel = tunnel.with_auth(login.clone());
+                    }
+                    let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16());
+                    let target = format!("{host}:{}", port.unwrap_or(443));
+                    tunnel.call(uri).await.map_err(|error| {
+                        let why = chain(&error);
+                        format!("the proxy {proxy} did not connect to {target}: {why}")
+                    })
+                }
+            };
+            let tcp = tcp?.into_inner();
+            Ok(TokioIo::new(Stream { tcp, is_proxied }))
+        })
+    }
+}
+
+/// A TCP connection that tells hyper whether requests on it need an absolute URL.
+struct Stream {
+    tcp: TcpStream,
+    is_proxied: bool,
+}
+
+impl Connection for Stream {
+    fn connected(&self) -> Connected {
+        Connected::new().proxy(self.is_proxied)
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tcp).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.tcp).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tcp).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tcp).poll_shutdown(cx)
+    }
+}

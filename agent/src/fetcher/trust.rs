@@ -1,0 +1,163 @@
+//! Verifies the certificates of registries and download servers.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
+
+/// A TLS configuration that trusts the machine's certificates and those in the operator's `file`.
+/// Reading them takes some milliseconds.
+///
+/// # Errors
+/// The file cannot be used.
+pub(super) fn config(file: Option<&Path>) -> Result<ClientConfig, String> {
+    // A damaged or empty system store shows when a server is not trusted.
+    let mut verifier = Verifier::new(rustls_native_certs::load_native_certs().certs);
+    if let Some(path) = file {
+        let failed =
+            |why: &dyn std::fmt::Display| format!("{} cannot be used: {why}", path.display());
+        for certificate in CertificateDer::pem_file_iter(path).map_err(|error| failed(&error))? {
+            let certificate = certificate.map_err(|error| failed(&error))?;
+            let added = verifier.roots.add(certificate.clone());
+            added.map_err(|error| failed(&error))?;
+            verifier.listed.push(certificate);
+        }
+    }
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    Ok(ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_no_client_auth())
+}
+
+/// The usual verification, except that a listed certificate may be the server's own.
+///
+/// `openssl req -x509` marks a self-signed certificate as a CA, and webpki rejects such a one from
+/// a server. Docker and curl accept it.
+#[derive(Debug)]
+struct Verifier {
+    roots: RootCertStore,
+    listed: Vec<CertificateDer<'static>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Verifier {
+    fn new(listed: Vec<CertificateDer<'static>>) -> Self {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(listed.iter().cloned());
+        Self {
+            roots,
+            listed,
+            algorithms: rustls::crypto::ring::default_provider().signature_verification_algorithms,
+        }
+    }
+}
+
+/// webpki reports this only for a certificate that is within its validity period.
+fn is_ca_as_leaf(error: &Error) -> bool {
+    let Error::InvalidCertificate(CertificateError::Other(other)) = error else {
+        return false;
+    };
+    matches!(
+        other.0.downcast_ref(),
+        Some(webpki::Error::CaUsedAsEndEntity)
+    )
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        let (roots, algorithms) = (&self.roots, self.algorithms.all);
+        match verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            roots,
+            intermediates,
+            now,
+            algorithms,
+        ) {
+            Err(error) if is_ca_as_leaf(&error) => {
+                if !self.listed.iter().any(|listed| listed[..] == leaf[..]) {
+                    return Err(CertificateError::UnknownIssuer.into());
+                }
+            }
+            verified => verified?,
+        }
+        verify_server_name(&parsed, name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    /// Valid for `registry.example` until 2030.
+    fn self_signed(is_ca: IsCa) -> CertificateDer<'static> {
+        let mut params = CertificateParams::new(["registry.example".to_owned()]).unwrap();
+        params.is_ca = is_ca;
+        params.not_after = date_time_ymd(2030, 1, 1);
+        let certificate = params.self_signed(&KeyPair::generate().unwrap());
+        certificate.unwrap().der().clone()
+    }
+
+    #[test]
+    fn a_self_signed_certificate_must_be_listed_current_and_for_the_host() {
+        for is_ca in [IsCa::NoCa, IsCa::Ca(BasicConstraints::Unconstrained)] {
+            let (listed, other) = (self_signed(is_ca), self_signed(is_ca));
+            let verifier = Verifier::new(vec![listed.clone()]);
+            let accepts = |leaf, host: &'static str, year: u64| {
+                let now = Duration::from_secs((year - 1970) * 365 * 86_400);
+                let (name, now) = (host.try_into().unwrap(), UnixTime::since_unix_epoch(now));
+                let verified = verifier.verify_server_cert(leaf, &[], &name, &[], now);
+                verified.is_ok()
+            };
+            assert!(accepts(&listed, "registry.example", 2026));
+            assert!(!accepts(&other, "registry.example", 2026));
+            assert!(!accepts(&listed, "other.example", 2026));
+            assert!(!accepts(&listed, "registry.example", 2031));
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! The HTTP client of the registry client and the agent's fetcher: headers, timeouts and redirects.
+//!
+//! Connections, TLS and proxies belong to the function that the agent passes in.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Request, Response, header};
+use http_body_util::Full;
+use http_body_util::combinators::BoxBody;
+use percent_encoding::{CONTROLS, percent_decode_str, percent_encode};
+use url::Url;
+
+/// As many as browsers follow.
+const REDIRECTS_MAX: usize = 20;
+/// Some servers and web application firewalls reject requests without one.
+const USER_AGENT: &str = concat!("allotment/", env!("CARGO_PKG_VERSION"));
+
+/// A streamed response body.
+pub type Body = BoxBody<Bytes, String>;
+
+/// Sends HTTP requests; cheap to clone.
+#[derive(Clone)]
+pub struct Web(Arc<Transport>);
+
+type Transport = dyn Fn(Request<Full<Bytes>>) -> BoxFuture<'static, Result<Response<Body>, String>>
+    + Send
+    + Sync;
+
+impl fmt::Debug for Web {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Web")
+    }
+}
+
+impl Web {
+    /// A client over a function that sends one request and follows no redirect.
+    pub fn new(
+        send: impl Fn(Request<Full<Bytes>>) -> BoxFuture<'static, Result<Response<Body>, String>>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Self {
+        Self(Arc::new(send))
+    }
+
+    /// Sends a GET request and follows redirects, but never from HTTPS to HTTP.
+    ///
+    /// An `Authorization` header goes only to the first host and port. A user and password in a URL
+    /// are sent as basic authentication. `timeout` limits the wait for each response's headers.
+    ///
+    /// # Errors
+    /// Why there is no response, as a clause.
+    pub async fn get(
+        &self,
+        url: &str,
+        headers: &HeaderMap,
+        timeout: Duration,
+    ) -> Result<Response<Body>, String> {
+        let first = Url::parse(url).map_err(|error| format!("the URL is invalid: {error}"))?;
+        let mut url = first.clone();
+        for _ in 0..=REDIRECTS_MAX {
+            let mut request = request_to(&url, headers)?;
+            if (url.host(), url.port()) != (first.host(), first.port()) {
+                request.headers_mut().remove(header::AUTHORIZATION);
+            }
+            if let Some(login) = login_in(&url) {
+                request.headers_mut().insert(header::AUTHORIZATION, login);
+            }
+            let response = self.send(request, timeout).await?;
+            let status = response.status();
+            if !status.is_redirection() {
+                return Ok(response);
+            }
+            let to = response.headers().get(header::LOCATION);
+            let to = to.map(HeaderValue::as_bytes).unwrap_or_default();
+            url = redirected(&url, to).map_err(|why| {
+                let to = String::from_utf8_lossy(to);
+                format!("the server answered {status} to {to:?}, {why}")
+            })?;
+        }
+        Err(format!(
+            "the server redirected more than {REDIRECTS_MAX} times"
+        ))
+    }
+
+    /// Sends one request and follows no redirect.
+    pub(crate) async fn send(
+        &self,
+        mut request: Request<Full<Bytes>>,
+        timeout: Duration,
+    ) -> Result<Response<Body>, String> {
+        let headers = request.headers_mut();
+        headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
+        let anything = HeaderValue::from_static("*/*");
+        headers.entry(header::ACCEPT).or_insert(anything);
+        let response = tokio::time::timeout(timeout, (self.0)(request)).await;
+        response.map_err(|_| format!("the server said nothing for {timeout:?}"))?
+    }
+}
+
+/// The user and password of a URL as the value of an `Authorization` header.
+pub fn login_in(url: &Url) -> Option<HeaderValue> {
+    if url.username().is_empty() && url.password().is_none() {
+        return None;
+    }
+    let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+    let login: Vec<u8> = percent_decode_str(&login).collect();
+    let value = format!("Basic {}", BASE64_STANDARD.encode(login));
+    let mut value = HeaderValue::try_from(value).ok()?;
+    value.set_sensitive(true);
+    Some(value)
+}
+
+/// A GET request without the URL's user, password and fragment.
+fn request_to(url: &Url, headers: &HeaderMap) -> Result<Request<Full<Bytes>>, String> {
+    use url::Position::{AfterQuery, BeforeHost};
+    let uri = format!("{}://{}", url.scheme(), &url[BeforeHost..AfterQuery]);
+    let request = Request::get(uri).body(Full::default());
+    let mut request = request.map_err(|error| format!("the URL is invalid: {error}"))?;
+    request.headers_mut().clone_from(headers);
+    Ok(request)
+}
+
+/// The target of a redirect with the `Location` header `to`.
+fn redirected(from: &Url, to: &[u8]) -> Result<Url, String> {
+    if to.trim_ascii().is_empty() {
+        return Err("which is empty".to_owned());
+    }
+    let to = from.join(&percent_encode(to, CONTROLS).to_string());
+    let to = to.map_err(|error| format!("which is not a URL: {error}"))?;
+    match (from.scheme(), to.scheme()) {
+        (_, "https") | ("http", "http") => Ok(to),
+        (_, "http") => Err("which is not encrypted".to_owned()),
+        _ => Err("and only http:// and https:// are followed".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use http_body_util::BodyExt;
+
+    use super::*;
+
+    /// Each request's URL and `Authorization`, when the servers redirect to `locations` in turn.
+    async fn follow(
+        url: &str,
+        token: Option<&'static str>,
+        locations: &[&'static str],
+    ) -> Result<Vec<String>, String> {
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let (log, locations) = (Arc::clone(&seen), locations.to_vec());
+        let web = Web::new(move |request| {
+            assert_eq!(request.headers()[header::USER_AGENT], USER_AGENT);
+            let mut log = log.lock().unwrap();
+            let response = match locations.get(log.len()) {
+                Some(to) => Response::builder().status(302).header("location", *to),
+                None => Response::builder(),
+            };
+            let who = request.headers().get(header::AUTHORIZATION);
+            let who = who.map_or("-", |who| who.to_str().unwrap());
+            log.push(format!("{} {who}", request.uri()));
+            let body = Full::default().map_err(|never| match never {}).boxed();
+            Box::pin(std::future::ready(Ok(response.body(body).unwrap())))
+        });
+        let token = token.map(|token| (header::AUTHORIZATION, HeaderValue::from_static(token)));
+        let headers = token.into_iter().collect();
+        web.get(url, &headers, Duration::from_secs(60)).await?;
+        Ok(seen.lock().unwrap().clone())
+    }
+
+    #[tokio::test]
+    async fn a_token_goes_only_to_the_first_host_and_port() {
+        let locations = ["../ü x?c d", "//a:8443/y", "https://b/z#top"];
+        let seen = follow("https://a/b/c", Some("t"), &locations).await;
+        let expected = [
+            "https://a/b/c t",
+            "https://a/%C3%BC%20x?c%20d t",
+            "https://a:8443/y -",
+            "https://b/z -",
+        ];
+        assert_eq!(seen.unwrap(), expected);
+    }
+
+    #[tokio::test]
+    async fn a_password_in_the_url_is_sent_to_its_host_as_basic_authentication() {
+        let seen = follow("http://Aladdin:open%20sesame@a/x", None, &["y", "//b/z"]).await;
+        // RFC 7617, section 2.
+        let expected = [
+            "http://a/x Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==",
+            "http://a/y Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==",
+            "http://b/z -",
+        ];
+        assert_eq!(seen.unwrap(), expected);
+    }
+
+    #[tokio::test]
+    async fn unsafe_and_endless_redirects_are_errors() {
+        for (locations, why) in [
+            (&["http://a/y"][..], "not encrypted"),
+            (&["file:///etc/passwd"], "only http://"),
+            (&[""], "empty"),
+            (&["/x"; 21], "more than 20 times"),
+        ] {
+            let error = follow("https://a/x", None, locations).await.unwrap_err();
+            assert!(error.contains(why), "{error}");
+        }
+    }
+}
