@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use allotment_images::Unpacker;
 use allotment_security::Credentials;
-use allotment_types::{FaultDomain, Resources};
+use allotment_types::FaultDomain;
 
 use super::attributes::Attributes;
 use super::core::{ExecutorSettings, Oversubscription};
@@ -31,8 +31,9 @@ pub struct Config {
     /// The folder of sandboxes and of what the agent remembers. Created when missing; one agent at a time
     /// may use it.
     pub work_dir: PathBuf,
-    /// What to offer; `None`: the machine's cores, memory and disk, and ports 31000 to 32000.
-    pub resources: Option<Resources>,
+    /// What to offer. Omitted kinds are the machine's cores, memory and disk, and ports 31000 to
+    /// 32000.
+    pub resources: crate::Declared,
     /// Offer allocated but unused CPU as revocable; `None`: off.
     pub oversubscription: Option<Oversubscription>,
     /// What frameworks may choose by, such as `rack:r7; gpu:a100`.
@@ -212,7 +213,7 @@ impl Default for Config {
             advertise: None,
             masters: vec!["http://127.0.0.1:5050".to_owned()],
             work_dir: PathBuf::from("allot-agent"),
-            resources: None,
+            resources: crate::Declared::default(),
             oversubscription: None,
             attributes: Attributes::default(),
             domain: None,

@@ -28,5 +28,5 @@ pub use containerizer::{launcher_main, run_floor, unpack_main};
 pub use edge::{RunError, Running, StartError, cgroup_name, start};
 pub use fetcher::{FetcherSettings, Proxies};
 pub use isolation::{Capabilities, IsolatorSettings};
-pub use offered::resources;
+pub use offered::{Declared, resources};
 pub use provisioning::ProvisionSettings;

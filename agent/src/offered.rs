@@ -1,16 +1,70 @@
-//! What an operator tells an agent to offer, in the forms that Mesos' `--resources` has: text, JSON,
-//! or a file with either.
+//! The resources that an agent offers: those in `--resources`, and the detected kinds that it omits.
+//!
+//! The flag has the forms of Mesos': text, JSON, or a file with either.
+
+use std::collections::BTreeSet;
 
 use allotment_proto::convert::resources_from_wire;
 use allotment_proto::{json, mesos};
-use allotment_types::{Resources, text};
+use allotment_types::{Name, Resources, text};
 use serde_json::Value;
+
+/// The kinds that an agent can detect.
+const DETECTED: [Name; 4] = [Name::CPUS, Name::MEM, Name::DISK, Name::PORTS];
+
+/// The resources that an operator declared. The default declares nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Declared {
+    resources: Resources,
+    /// The kinds that were named, including those with an amount of zero.
+    kinds: BTreeSet<Name>,
+}
+
+impl Declared {
+    /// These resources, and nothing that is detected.
+    pub fn exactly(resources: Resources) -> Self {
+        let kinds = resources.iter().map(|(name, ..)| name.clone());
+        Self {
+            kinds: kinds.chain(DETECTED).collect(),
+            resources,
+        }
+    }
+
+    /// The declared resources, plus what `available` has of the kinds that were not named.
+    pub fn completed(&self, available: &Resources) -> Resources {
+        let omitted = available.filter(|name, _| !self.kinds.contains(name));
+        self.resources.plus(&omitted)
+    }
+
+    /// The total of an agent that restarts, had the total `before`, and whose tasks hold `held`.
+    ///
+    /// What tasks wrote reduces the free disk that is detected. Where tasks, reservations or volumes
+    /// would no longer fit, the omitted kinds keep their earlier amounts.
+    pub(crate) fn resumed(
+        &self,
+        detected: &Resources,
+        before: &Resources,
+        held: &Resources,
+    ) -> Resources {
+        let now = self.completed(detected);
+        if now.contains(&held.without_revocable_cpus().declared())
+            && before.reapplied_to(&now).is_ok()
+        {
+            return now;
+        }
+        // A custom kind that was dropped from the flag is gone, and recovery says what still uses it.
+        let is_kept = |name: &Name| self.kinds.is_empty() || DETECTED.contains(name);
+        let kept = before.declared().filter(|name, _| is_kept(name));
+        let new = detected.filter(|name, _| kept.iter().all(|(known, ..)| known != name));
+        self.completed(&kept.plus(&new))
+    }
+}
 
 /// Reads `cpus:4;mem:16g`, a JSON list of Mesos' `Resource` messages, or `file:///path`.
 ///
 /// # Errors
 /// What is wrong with it and what was meant, as a sentence.
-pub fn resources(setting: &str) -> Result<Resources, String> {
+pub fn resources(setting: &str) -> Result<Declared, String> {
     let Some(path) = setting.trim().strip_prefix("file://") else {
         return read(setting);
     };
@@ -19,12 +73,17 @@ pub fn resources(setting: &str) -> Result<Resources, String> {
     read(&text).map_err(|error| format!("{path}: {error}"))
 }
 
-fn read(text: &str) -> Result<Resources, String> {
+fn read(text: &str) -> Result<Declared, String> {
     let text = text.trim();
     if !text.starts_with(['[', '{']) {
         // In a file there may be one kind a line.
         let line = crate::gpus::counted(&text.replace('\n', ";"), "/dev".as_ref());
-        return line.parse().map_err(|error| format!("{error}"));
+        let resources = line.parse().map_err(|error| format!("{error}"))?;
+        let kinds = line
+            .split(';')
+            .filter_map(|part| part.split_once([':', '(']));
+        let kinds = kinds.map(|(name, _)| Name::from(name.trim())).collect();
+        return Ok(Declared { resources, kinds });
     }
     let wrong = |error: &dyn std::fmt::Display| {
         format!(
@@ -44,7 +103,9 @@ fn read(text: &str) -> Result<Resources, String> {
     let wire = wire.collect::<Result<Vec<_>, _>>()?;
     let resources = resources_from_wire(&wire).map_err(|error| error.to_string())?;
     resources.check()?;
-    Ok(resources)
+    let kinds = wire.iter().map(|one| Name::from(one.name.as_str()));
+    let kinds = kinds.collect();
+    Ok(Declared { resources, kinds })
 }
 
 #[cfg(test)]
@@ -73,7 +134,7 @@ mod tests {
             &file("json", JSON),
             &file("lines", lines),
         ] {
-            assert_eq!(resources(setting).unwrap(), expected, "{setting}");
+            assert_eq!(resources(setting).unwrap().resources, expected, "{setting}");
         }
     }
 
@@ -89,6 +150,60 @@ mod tests {
         ] {
             let error = resources(setting).unwrap_err();
             assert!(error.contains(told), "{setting}: {error}");
+        }
+    }
+
+    fn parsed(text: &str) -> Resources {
+        text.parse().unwrap()
+    }
+
+    const MACHINE: &str = "cpus:8;mem:100;disk:50;ports:[1-9]";
+
+    #[test]
+    fn omitted_kinds_are_detected_and_zero_turns_one_off() {
+        let no_disk = r#"[{"name": "disk", "type": "SCALAR", "scalar": {"value": 0}}]"#;
+        for (setting, total) in [
+            ("gpus:2", "cpus:8;mem:100;disk:50;ports:[1-9];gpus:2"),
+            ("cpus:4;mem:20", "cpus:4;mem:20;disk:50;ports:[1-9]"),
+            ("cpus(web):1", "cpus(web):1;mem:100;disk:50;ports:[1-9]"),
+            ("disk:0; ports : []", "cpus:8;mem:100"),
+            (no_disk, "cpus:8;mem:100;ports:[1-9]"),
+        ] {
+            let completed = resources(setting).unwrap().completed(&parsed(MACHINE));
+            assert_eq!(completed, parsed(total), "{setting}");
+        }
+        let exact = Declared::exactly(parsed("cpus:1"));
+        assert_eq!(exact.completed(&parsed(MACHINE)), parsed("cpus:1"));
+    }
+
+    #[test]
+    fn a_restart_leaves_room_for_running_tasks() {
+        for (setting, before, held, total) in [
+            // From a release that detected nothing beside the flag.
+            (
+                "cpus:16",
+                "cpus:16",
+                "cpus:16",
+                "cpus:16;mem:100;disk:50;ports:[1-9]",
+            ),
+            // Tasks have filled the disk.
+            (
+                "cpus:4",
+                "cpus:2;disk:80",
+                "disk:70",
+                "cpus:4;mem:100;disk:80;ports:[1-9]",
+            ),
+            // Declared amounts count even if they are too small.
+            (
+                "cpus:1",
+                "cpus:2;gpus:1",
+                "cpus:2;gpus:1",
+                "cpus:1;mem:100;disk:50;ports:[1-9]",
+            ),
+        ] {
+            let declared = resources(setting).unwrap();
+            let resumed = declared.resumed(&parsed(MACHINE), &parsed(before), &parsed(held));
+            assert_eq!(resumed, parsed(total), "{setting}");
         }
     }
 }

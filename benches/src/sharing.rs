@@ -272,7 +272,7 @@ impl Half {
         let data = path("master".to_owned());
         let master = Role::start(allot, &["master", "--port", "0", "--data", &data], 1)?;
         let url = master.url("master")?.to_owned();
-        let resources = format!("cpus:{slots};mem:{}", slots * 32);
+        let resources = format!("cpus:{slots};mem:{};disk:0;ports:[]", slots * 32);
         let agents = (0..n_agents).map(|i| {
             let work = path(format!("agent{i}"));
             let args = [

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_agent::Attributes;
+use allotment_agent::{Attributes, Declared};
 use allotment_types::{FaultDomain, Resources};
 use anyhow::Context as _;
 
@@ -44,7 +44,7 @@ pub(crate) struct Args {
     /// all agents or once per agent [default for each omitted resource: an equal share of this
     /// machine]
     #[arg(long, value_name = "RESOURCES", value_parser = allotment_agent::resources)]
-    resources: Vec<Resources>,
+    resources: Vec<Declared>,
     #[command(flatten)]
     oversubscription: roles::oversubscription::OversubscriptionFlags,
     /// Set the fault domain; pass it once for all agents or once per agent. The master uses the
@@ -102,10 +102,10 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
     };
     let n_agents = usize::from(args.agents);
     let shares = plan::share(machine::measure(&folder), args.agents.into());
-    const NOTHING: &Resources = &Resources::EMPTY;
-    let given: Vec<&Resources> = match args.resources.as_slice() {
-        [] => vec![NOTHING; n_agents],
-        [same] if n_agents > 1 && !same.ports().is_empty() => {
+    let nothing = Declared::default();
+    let given: Vec<&Declared> = match args.resources.as_slice() {
+        [] => vec![&nothing; n_agents],
+        [same] if n_agents > 1 && !same.completed(&Resources::EMPTY).ports().is_empty() => {
             return Err(roles::usage(format!(
                 "--resources would hand out the same ports on {n_agents} agents of one machine; \
                  leave ports out, or give --resources once per agent"
@@ -124,7 +124,7 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
     let shares = shares
         .iter()
         .zip(given)
-        .map(|(share, given)| plan::fill(given, share));
+        .map(|(share, given)| given.completed(share));
     let domains = domains(args.domain, n_agents)?;
     let master_domain = domains.first().cloned().flatten();
     let agents = shares

@@ -58,7 +58,9 @@ fn agent(master: &str, work_dir: &str, isolation: &str) -> ExitCode {
             executor_reregistration_timeout: std::time::Duration::from_secs(30),
             masters: vec![master.to_owned()],
             work_dir: work_dir.into(),
-            resources: Some("cpus:1000; mem:200000; disk:1024; ports:[31000-31999]".parse()?),
+            resources: allotment_agent::Declared::exactly(
+                "cpus:1000; mem:200000; disk:1024; ports:[31000-31999]".parse()?,
+            ),
             isolation: isolation.parse()?,
             launcher: LauncherCommand {
                 // A copy, when a test wants to do away with it.

@@ -359,10 +359,7 @@ fn settings(
         hostname,
         address: (host, address.port()),
         boot_id: detect::boot_id(),
-        resources: config
-            .resources
-            .clone()
-            .unwrap_or_else(|| detected(work_dir, earlier)),
+        resources: total(config, work_dir, earlier),
         oversubscription: config.oversubscription,
         attributes: attributes.to_wire(),
         domain: config.domain.clone(),
@@ -403,19 +400,12 @@ fn secret() -> [u8; 32] {
     secret
 }
 
-/// What this machine has. What tasks wrote makes its free disk less; neither they nor volumes are
-/// refused for that what they were given.
-fn detected(work_dir: &Path, earlier: &Checkpoint) -> Resources {
-    let now = detect::resources(work_dir);
-    let Some(before) = earlier.resources() else {
-        return now;
-    };
-    if now.contains(&earlier.held().without_revocable_cpus().declared())
-        && before.reapplied_to(&now).is_ok()
-    {
-        now
-    } else {
-        before.declared()
+/// The declared resources and the detected rest.
+fn total(config: &Config, work_dir: &Path, earlier: &Checkpoint) -> Resources {
+    let detected = detect::resources(work_dir);
+    match earlier.resources() {
+        Some(before) => config.resources.resumed(&detected, before, &earlier.held()),
+        None => config.resources.completed(&detected),
     }
 }
 

@@ -353,7 +353,7 @@ pub fn config(mode: Mode, master: &str, work_dir: PathBuf) -> Config {
         listen: "127.0.0.1:0".parse().unwrap(),
         masters: vec![master.to_owned()],
         work_dir,
-        resources: Some(
+        resources: allotment_agent::Declared::exactly(
             "cpus:64; mem:16384; disk:1024; ports:[31000-31999]"
                 .parse()
                 .unwrap(),

@@ -173,7 +173,7 @@ impl Cluster {
                 hostname: Some("localhost".to_owned()),
                 masters: vec![master_url.clone()],
                 work_dir: settings.folder.join(format!("agent-{i}")),
-                resources: Some(agent.resources.clone()),
+                resources: allotment_agent::Declared::exactly(agent.resources.clone()),
                 oversubscription: agent.oversubscription,
                 attributes: agent.attributes.clone(),
                 domain: agent.domain.clone(),

@@ -41,16 +41,6 @@ pub(crate) fn share(machine: Machine, n_agents: u64) -> Vec<Resources> {
         .collect()
 }
 
-/// `given`, and of the kinds it leaves out what `share` has, as Mesos' agent does.
-pub(crate) fn fill(given: &Resources, share: &Resources) -> Resources {
-    share
-        .iter()
-        .filter(|(name, _, _)| given.iter().all(|(found, _, _)| found != *name))
-        .fold(given.clone(), |filled, (name, lot, value)| {
-            filled.with(name.clone(), lot.clone(), value.clone())
-        })
-}
-
 /// What may be handed out of `total` when the system keeps `kept`.
 const fn spare(total: u64, kept: u64) -> u64 {
     if total > 2 * kept {
@@ -94,14 +84,6 @@ mod tests {
     #[test]
     fn more_agents_than_cores_still_fit_a_job_of_one_core_beside_a_service() {
         assert_eq!(share(MACHINE, 20)[19].cpus(), Fixed::units(2));
-    }
-
-    #[test]
-    fn kinds_that_are_left_out_come_from_the_share() {
-        let given = "cpus:4; gpus:1".parse().unwrap();
-        let share = "cpus:1; mem:64; ports:[1-2]".parse().unwrap();
-        let filled: Resources = "cpus:4; gpus:1; mem:64; ports:[1-2]".parse().unwrap();
-        assert_eq!(fill(&given, &share), filled);
     }
 
     #[test]

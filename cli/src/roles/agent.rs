@@ -9,7 +9,7 @@ use allotment_agent::{
     Attributes, Capabilities, Config, FetcherSettings, Isolation, IsolatorSettings,
     ProvisionSettings, Running, Subnet,
 };
-use allotment_types::{FaultDomain, Resources};
+use allotment_types::FaultDomain;
 
 use super::oversubscription::OversubscriptionFlags;
 use super::registries::Registries;
@@ -39,9 +39,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIR")]
     work_dir: Option<PathBuf>,
     /// Offer these resources, such as `cpus:4;mem:16g;disk:10000;ports:[31000-32000]`; also accepts
-    /// Mesos JSON, or a file with either as file:///path [default: detected from the machine]
+    /// Mesos JSON, or a file with either as file:///path. `disk:0` or `ports:[]` offers none of a
+    /// kind [default for omitted cpus, mem, disk and ports: detected from the machine]
     #[arg(long, value_parser = allotment_agent::resources)]
-    resources: Option<Resources>,
+    resources: Option<allotment_agent::Declared>,
     #[command(flatten)]
     oversubscription: OversubscriptionFlags,
     /// Set attributes for placement constraints, such as `rack:r7;zone:eu` [default: none]
@@ -294,7 +295,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         masters: joined.masters,
         credentials: joined.credentials,
         work_dir,
-        resources: args.resources,
+        resources: args.resources.unwrap_or_default(),
         oversubscription: args.oversubscription.settings(),
         attributes: args.attributes.unwrap_or_default(),
         domain: args.domain,

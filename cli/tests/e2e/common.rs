@@ -311,7 +311,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// One master and one agent per `resources`, all registered.
+    /// One master and one agent per `resources`, all registered. The agents detect nothing.
     #[track_caller]
     pub(crate) fn start(resources: &[&str]) -> Self {
         let folder = folder();
@@ -334,7 +334,7 @@ impl Cluster {
                 "--work-dir",
                 text(&work_dir),
                 "--resources",
-                resources,
+                &only(resources),
                 // A test that fails must leave nothing behind.
                 "--tasks-end-with-agent",
             ]);
@@ -379,4 +379,11 @@ impl Cluster {
         let listed = self.allot(&[kind, "list", "--output=json"]).json();
         listed.as_array().unwrap().clone()
     }
+}
+
+/// `resources` with zero for each kind that an agent would otherwise detect.
+fn only(resources: &str) -> String {
+    let none = ["cpus:0", "mem:0", "disk:0", "ports:[]"].into_iter();
+    let none = none.filter(|zero| !resources.contains(zero.split(':').next().unwrap_or(zero)));
+    none.chain([resources]).collect::<Vec<_>>().join(";")
 }

@@ -24,7 +24,7 @@ impl Agent {
             &cluster.url,
             "--work-dir",
             text(&work_dir),
-            "--resources=cpus:1;mem:256",
+            "--resources=cpus:1;mem:256;disk:0;ports:[]",
             "--oversubscribe",
             "--evict-starved-after",
             evict_after,

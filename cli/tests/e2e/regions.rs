@@ -55,7 +55,7 @@ fn agents_of_another_region_are_offered_to_region_aware_frameworks_alone() {
                 "--work-dir",
                 text(&work_dir),
                 domain,
-                resources,
+                &format!("{resources};disk:0;ports:[]"),
                 "--tasks-end-with-agent",
             ]);
             agent.ready("agent");

@@ -116,7 +116,7 @@ fn start_agent(cluster: &Cluster) -> Process {
         &cluster.url,
         "--work-dir",
         text(&cluster.folder.path().join("agent")),
-        "--resources=cpus:4;mem:1024;disk:512",
+        "--resources=cpus:4;mem:1024;disk:512;ports:[]",
         "--tasks-end-with-agent",
     ]);
     agent.ready("agent");
