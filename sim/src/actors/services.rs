@@ -20,14 +20,34 @@ use crate::faults::injected_bug::InjectedBug;
 use crate::rng;
 
 const NAMESPACE: &str = "services";
+/// Each app depends on the one before it.
+const N_APPS: usize = 3;
 
 /// What a user asks for.
 #[derive(Debug, Clone)]
 enum AppChange {
-    Create { app: usize, instances: usize },
-    Scale { app: usize, instances: usize },
-    Restart { app: usize },
-    Delete { app: usize },
+    Create {
+        app: usize,
+        instances: usize,
+    },
+    Scale {
+        app: usize,
+        instances: usize,
+    },
+    Restart {
+        app: usize,
+    },
+    Delete {
+        app: usize,
+    },
+    /// A new command for all apps. If it `is_stuck`, the first app fits no agent.
+    Release {
+        number: usize,
+        instances: usize,
+        is_stuck: bool,
+    },
+    /// Makes the first app fit again, and names no other.
+    Fix,
 }
 
 /// The framework and its user.
@@ -44,6 +64,8 @@ pub(crate) struct Services {
     next_request: u64,
     /// Stepped and not yet written.
     queued: Effects<Record, Effect>,
+    /// The store, including the write under way.
+    stored: BTreeMap<String, Value>,
     /// Effects whose records are being written.
     writing: Option<Vec<Effect>>,
     probes: BTreeMap<(Timestamp, u64), (TaskId, usize)>,
@@ -62,14 +84,14 @@ impl Services {
             ..Settings::from(&allotment_services::Config::default())
         };
         let mut script: Vec<(Timestamp, AppChange)> = Vec::new();
-        for app in 0..3 {
+        for app in 0..N_APPS {
             let at = Timestamp::ZERO + rng::between(&mut rng, Duration::ZERO, busy / 4);
             let instances = rng.usize(1..=3);
             script.push((at, AppChange::Create { app, instances }));
         }
         for _ in 0..changes {
             let at = Timestamp::ZERO + rng::between(&mut rng, busy / 4, busy);
-            let app = rng.usize(0..3);
+            let app = rng.usize(0..N_APPS);
             let instances = rng.usize(0..=4);
             let change = match rng.u8(0..6) {
                 0 => AppChange::Restart { app },
@@ -78,6 +100,16 @@ impl Services {
                 _ => AppChange::Scale { app, instances },
             };
             script.push((at, change));
+        }
+        let mut releases = rng::stream(seed, "releases");
+        for number in 0..changes.min(2) {
+            let at = Timestamp::ZERO + rng::between(&mut releases, busy / 4, busy);
+            let release = AppChange::Release {
+                number,
+                instances: releases.usize(1..=2),
+                is_stuck: releases.bool(),
+            };
+            script.push((at, release));
         }
         script.sort_by_key(|(at, _)| *at);
         Self {
@@ -89,6 +121,7 @@ impl Services {
             asked: BTreeMap::new(),
             next_request: 0,
             queued: Effects::none(),
+            stored: BTreeMap::new(),
             writing: None,
             probes: BTreeMap::new(),
             next_probe: 0,
@@ -190,6 +223,13 @@ impl Services {
         for record in persist {
             merged.insert(record.key, record.value);
         }
+        for (key, value) in &merged {
+            match value {
+                Some(value) => self.stored.insert(key.clone(), parsed(value)),
+                None => self.stored.remove(key),
+            };
+        }
+        check_current(&self.stored)?;
         let operations = merged
             .into_iter()
             .map(|(key, value)| allot::StoreOperation {
@@ -215,9 +255,9 @@ impl Services {
                     let change = self.asked.remove(&id);
                     if answer.status == 503 {
                         // No master is reachable: the user tries again.
-                        self.script
-                            .extend(change.map(|change| (now + Duration::from_secs(5), change)));
-                        self.script.make_contiguous().sort_by_key(|(at, _)| *at);
+                        if let Some(change) = change {
+                            self.ask_at(now + Duration::from_secs(5), change);
+                        }
                         continue;
                     }
                     if answer.status >= 500 {
@@ -229,7 +269,7 @@ impl Services {
                     if let Some(change) = change
                         && (answer.status < 300 || gone)
                     {
-                        self.agreed(&change);
+                        self.agreed(now, &change);
                     }
                 }
                 // There are no registries and no listeners here.
@@ -246,12 +286,29 @@ impl Services {
         Ok(deeds)
     }
 
-    fn agreed(&mut self, change: &AppChange) {
+    fn ask_at(&mut self, at: Timestamp, change: AppChange) {
+        self.script.push_back((at, change));
+        self.script.make_contiguous().sort_by_key(|(at, _)| *at);
+    }
+
+    fn agreed(&mut self, now: Timestamp, change: &AppChange) {
         match *change {
             AppChange::Create { app, instances } | AppChange::Scale { app, instances } => {
                 self.wanted.insert(app, instances);
             }
-            AppChange::Restart { .. } => {}
+            AppChange::Release {
+                instances,
+                is_stuck,
+                ..
+            } => {
+                self.wanted = (0..N_APPS).map(|app| (app, instances)).collect();
+                if is_stuck {
+                    let delay =
+                        rng::between(&mut self.rng, Duration::ZERO, Duration::from_secs(20));
+                    self.ask_at(now + delay, AppChange::Fix);
+                }
+            }
+            AppChange::Restart { .. } | AppChange::Fix => {}
             AppChange::Delete { app } => {
                 self.wanted.remove(&app);
             }
@@ -266,6 +323,10 @@ impl Services {
             .into_iter()
             .flatten()
             .map(|(key, entry)| (key.to_string(), entry.value.to_vec()));
+        self.stored = entries
+            .clone()
+            .map(|(key, value)| (key, parsed(&value)))
+            .collect();
         self.core = Core::load(self.settings.clone(), self.rng.u64(..), entries)
             .map_err(|error| format!("services cannot read what it wrote: {error}"))?;
         self.queued = Effects::none();
@@ -321,36 +382,111 @@ pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), S
     }
 }
 
+fn parsed(value: &[u8]) -> Value {
+    serde_json::from_slice(value).unwrap_or_default()
+}
+
+/// Unless a deployment names its app, every instance runs the app's current definition.
+fn check_current(stored: &BTreeMap<String, Value>) -> Result<(), String> {
+    let with_prefix = |prefix: &'static str| {
+        stored
+            .iter()
+            .filter(move |(key, _)| key.starts_with(prefix))
+    };
+    let deployed: BTreeSet<&str> = with_prefix("deployment/")
+        .filter_map(|(_, deployment)| deployment["changes"].as_array())
+        .flatten()
+        .filter_map(|change| change["app"].as_str())
+        .collect();
+    for (key, instance) in with_prefix("instance/") {
+        let (app, task) = (
+            instance["app"].as_str().unwrap_or_default(),
+            &instance["task"],
+        );
+        if deployed.contains(app) || task.is_null() || task["dying"] == true {
+            continue;
+        }
+        // The users change nothing else that needs a restart.
+        let settings = |version: &Value| {
+            let mut versions = with_prefix("version/").map(|(_, definition)| definition);
+            let found = versions.find(|it| it["id"] == app && it["version"] == *version)?;
+            Some((&found["cmd"], &found["mem"]))
+        };
+        let runs = settings(&instance["version"]);
+        let current = stored.get(&format!("app{app}")).and_then(settings);
+        if runs.is_none() || runs != current {
+            return Err(format!(
+                "with no deployment open, every instance runs its app's current definition: {key} \
+                 runs {runs:?}, but {app} is defined as {current:?}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn id(app: &usize) -> String {
+    format!("/app{app}")
+}
+
+fn definition(app: usize, instances: usize) -> Value {
+    let mut body = json!({
+        "id": id(&app),
+        "cmd": "sleep infinity",
+        "cpus": 0.2,
+        "mem": 64,
+        "instances": instances,
+        "dependencies": Vec::from_iter(app.checked_sub(1).as_ref().map(id)),
+    });
+    if app == 2 {
+        body["portDefinitions"] = json!([{ "port": 0 }]);
+        body["healthChecks"] = json!([{
+            "protocol": "HTTP",
+            "path": "/",
+            "gracePeriodSeconds": 5,
+            "intervalSeconds": 10,
+            "maxConsecutiveFailures": 3,
+        }]);
+    }
+    body
+}
+
 fn request(change: &AppChange) -> Request {
-    let id = |app: &usize| format!("/app{app}");
     match change {
-        AppChange::Create { app, instances } => {
-            let mut body = json!({
-                "id": id(app),
-                "cmd": "sleep infinity",
-                "cpus": 0.2,
-                "mem": 64,
-                "instances": instances,
+        // PUT, so that asking again does no harm.
+        AppChange::Create { app, instances } => Request::PutApp {
+            id: id(app),
+            body: definition(*app, *instances),
+            force: true,
+            partial: true,
+            must_exist: false,
+        },
+        AppChange::Release {
+            number,
+            instances,
+            is_stuck,
+        } => {
+            let apps = (0..N_APPS).map(|app| {
+                let mut body = definition(app, *instances);
+                body["cmd"] = json!(format!("serve --release {number}"));
+                if app == 0 && *is_stuck {
+                    body["mem"] = json!(100_000_000);
+                }
+                body
             });
-            if *app == 2 {
-                body["portDefinitions"] = json!([{ "port": 0 }]);
-                body["healthChecks"] = json!([{
-                    "protocol": "HTTP",
-                    "path": "/",
-                    "gracePeriodSeconds": 5,
-                    "intervalSeconds": 10,
-                    "maxConsecutiveFailures": 3,
-                }]);
-            }
-            // PUT, so that asking again does no harm.
-            Request::PutApp {
-                id: id(app),
-                body,
+            Request::PutApps {
+                body: apps.collect(),
                 force: true,
                 partial: true,
                 must_exist: false,
             }
         }
+        AppChange::Fix => Request::PutApp {
+            id: id(&0),
+            body: json!({ "mem": 64 }),
+            force: true,
+            partial: true,
+            must_exist: true,
+        },
         AppChange::Scale { app, instances } => Request::PutApp {
             id: id(app),
             body: json!({ "instances": instances }),

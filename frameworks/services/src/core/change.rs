@@ -14,6 +14,7 @@ use super::group::Groups;
 use super::id::{self, AppId, GroupId, Version};
 use super::instance::Goal;
 use super::record::{STORED_MAX, instance_len};
+use super::supersede::Inherited;
 use super::{AppState, Core};
 
 /// What one app shall become.
@@ -186,41 +187,38 @@ impl Core {
         groups: Groups,
         force: bool,
     ) -> Result<Begun, Answer> {
+        let named: BTreeSet<AppId> = targets.iter().map(|(id, _)| id.clone()).collect();
         let real = self.real(targets)?;
         self.check_together(&real)?;
         let layers = self.layers(&real, &groups)?;
+        let Inherited {
+            conflicts,
+            joined,
+            separate,
+        } = self.inherited(&named, &real, &layers, force);
         if let Some(changes) = self.rehearses {
-            return Err(self.rehearsal(now, real, &layers, changes));
+            return Err(self.rehearsal(now, real, joined, &layers, changes));
         }
-        let begun = Begun {
-            id: id::uuid(&mut self.random),
-            version: self.next_version(now),
-        };
-        if real.is_empty() {
+        let mut begun = self.new_deployment(now);
+        if real.is_empty() && joined.is_empty() {
             self.put_groups(groups, &[], begun.version);
-            // Clients wait for the end of the deployment whose id they were given.
-            let nothing = Deployment {
-                id: begun.id.clone(),
-                version: begun.version,
-                changes: Vec::new(),
-                steps: Vec::new(),
-                step: 0,
-                groups: Groups::new(),
-            };
-            self.tell_deployment("deployment_success", &nothing);
+            // A repeated request is complete when the original is.
+            let open = self.deployments_on(named.iter()).pop();
+            match open.and_then(|number| self.deployments.get(&number)) {
+                Some(open) => begun.id.clone_from(&open.id),
+                None => self.complete_at_once(&begun),
+            }
             return Ok(begun);
         }
-        let conflicts: Vec<u64> = self.deployments_on(real.iter().map(|(id, _)| id));
         let way = self
             .check_way(&conflicts, force)
             .and_then(|()| self.check_space(&real));
         let apps = real.iter().map(|(id, _)| id.clone()).collect();
         self.tell_groups(apps, begun.version, way.as_ref().err());
         way?;
-        for number in conflicts {
-            self.cancel(number);
-        }
-        let changes: Vec<Change> = real
+        let superseded = conflicts.into_iter().flat_map(|number| self.fail(number));
+        let superseded: Vec<AppId> = superseded.collect();
+        let mut changes: Vec<Change> = real
             .into_iter()
             .map(|(id, target)| self.put_target(id, target, begun.version))
             .collect();
@@ -231,8 +229,37 @@ impl Core {
             .map(|id| (id.clone(), self.groups.get(id).cloned()))
             .collect();
         self.put_groups(groups, &gone, begun.version);
+        changes.iter().for_each(|change| self.tell_checks(change));
+        changes.extend(joined);
+        changes.sort_by(|a, b| a.app.cmp(&b.app));
+        for (version, changes) in separate {
+            let id = id::uuid(&mut self.random);
+            self.begin(&Begun { id, version }, changes, Groups::new(), &layers);
+        }
         self.begin(&begun, changes, before, &layers);
+        self.release(superseded);
         Ok(begun)
+    }
+
+    /// The id and the version of the next deployment.
+    pub(super) fn new_deployment(&mut self, now: Timestamp) -> Begun {
+        Begun {
+            id: id::uuid(&mut self.random),
+            version: self.next_version(now),
+        }
+    }
+
+    /// Reports success for a deployment without steps, because clients wait for the id they got.
+    pub(super) fn complete_at_once(&mut self, begun: &Begun) {
+        let nothing = Deployment {
+            id: begun.id.clone(),
+            version: begun.version,
+            changes: Vec::new(),
+            steps: Vec::new(),
+            step: 0,
+            groups: Groups::new(),
+        };
+        self.tell_deployment("deployment_success", &nothing);
     }
 
     /// Refuses a deployment that others are in the way of.
@@ -290,6 +317,7 @@ impl Core {
 
     fn put_target(&mut self, id: AppId, target: Target, version: Version) -> Change {
         let from = self.apps.get(&id).map(|state| Arc::clone(&state.spec));
+        let meanwhile = self.current(&id);
         let Target::Be { mut app, restart } = target else {
             self.apps.remove(&id);
             self.delete_app(&id);
@@ -299,6 +327,7 @@ impl Core {
                 app: id,
                 from,
                 to: None,
+                meanwhile,
             };
         };
         self.keep_digest(&mut app, from.as_deref(), restart);
@@ -334,6 +363,7 @@ impl Core {
             app: id,
             from,
             to: Some(app),
+            meanwhile,
         }
     }
 
@@ -407,7 +437,6 @@ impl Core {
     }
 
     fn begin(&mut self, begun: &Begun, changes: Vec<Change>, groups: Groups, layers: &Layers) {
-        changes.iter().for_each(|change| self.tell_checks(change));
         let steps = deployment::plan(&changes, |app| self.has_stale(app), layers);
         let number = self.next_deployment;
         self.next_deployment += 1;
@@ -462,16 +491,27 @@ impl Core {
 
     /// Ends a deployment where it stands.
     pub(super) fn cancel(&mut self, number: u64) {
+        let apps = self.fail(number);
+        self.release(apps);
+    }
+
+    /// Removes a deployment and returns its apps. They stay held and keep their versions until
+    /// [`Core::release`], because a successor may need both.
+    fn fail(&mut self, number: u64) -> Vec<AppId> {
         let Some(deployment) = self.deployments.remove(&number) else {
-            return;
+            return Vec::new();
         };
         self.save_deployment(number);
-        self.hold();
         self.tell_deployment("deployment_step_failure", &deployment);
         self.tell_deployment("deployment_failed", &deployment);
-        for change in deployment.changes {
-            self.collect_versions(&change.app);
-            self.dirty.insert(change.app);
+        deployment.changes.into_iter().map(|c| c.app).collect()
+    }
+
+    fn release(&mut self, apps: Vec<AppId>) {
+        self.hold();
+        for app in apps {
+            self.collect_versions(&app);
+            self.dirty.insert(app);
         }
     }
 

@@ -312,7 +312,7 @@ impl Core {
     pub(super) fn hold(&mut self) {
         let held = self.deployments.values().flat_map(Deployment::held);
         self.held = held
-            .map(|change| (change.app.clone(), change.from.clone()))
+            .map(|change| (change.app.clone(), change.meanwhile.clone()))
             .collect();
     }
 

@@ -61,6 +61,9 @@ pub struct Change {
     pub from: Option<Arc<App>>,
     /// What it becomes; `None` when it goes away.
     pub to: Option<Arc<App>>,
+    /// What it runs while it waits for its dependencies; `None`: nothing. This differs from `from`
+    /// when a superseded deployment never reached the app.
+    pub meanwhile: Option<Arc<App>>,
 }
 
 impl Change {
@@ -119,6 +122,14 @@ impl Deployment {
         self.steps.get(self.step).map_or(&[], Vec::as_slice)
     }
 
+    /// The changes of the current and the later steps.
+    pub fn unfinished(&self) -> Vec<&Change> {
+        let actions = self.steps.iter().skip(self.step).flatten();
+        let apps: BTreeSet<&AppId> = actions.map(|action| &action.app).collect();
+        let all = self.changes.iter();
+        all.filter(|change| apps.contains(&change.app)).collect()
+    }
+
     /// The changes whose turn has not come: others are being made that they depend on.
     pub fn held(&self) -> Vec<&Change> {
         let works = |action: &&Action| matches!(action.kind, Kind::Scale | Kind::Restart);
@@ -154,13 +165,13 @@ pub fn plan(
         match (&change.from, &change.to) {
             (None, None) => {}
             (Some(_), None) => stop.push(action(Kind::Stop)),
-            (None, Some(_)) => {
-                start.push(action(Kind::Start));
-                rest.push(action(Kind::Scale));
-            }
-            (Some(from), Some(to)) => {
-                let renewed = from.version_info.last_config_change_at
-                    != to.version_info.last_config_change_at;
+            (from, Some(to)) => {
+                if from.is_none() {
+                    start.push(action(Kind::Start));
+                }
+                let config = |app: &Arc<App>| app.version_info.last_config_change_at;
+                let mut earlier = from.iter().chain(&change.meanwhile);
+                let renewed = earlier.any(|app| config(app) != config(to));
                 let kind = if (renewed || stale(&change.app)) && to.instances > 0 {
                     Kind::Restart
                 } else {

@@ -22,7 +22,7 @@ impl Core {
         for deployment in self.deployments.values() {
             if let Some(change) = Change::find(&deployment.changes, app) {
                 needed.extend(
-                    [&change.from, &change.to]
+                    [&change.from, &change.to, &change.meanwhile]
                         .into_iter()
                         .flatten()
                         .map(|a| a.version),

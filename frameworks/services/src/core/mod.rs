@@ -8,6 +8,7 @@
 //! - `admit`: rules that take more than the definition; `roles`: which offers are for whom.
 //! - [`parse`], [`json`], [`answer`], [`label`]: how they are read and refused.
 //! - [`deployment`], [`rolling`], `change`: how apps change; [`resident`]: those with data.
+//! - `supersede`: the unfinished work that a new deployment inherits.
 //! - [`group`]: groups of apps; [`dependencies`]: which start after which; `rehearsal`: what a
 //!   change would do.
 //! - [`instance`], [`health`], [`backoff`], `converge`: what is wanted against what runs.
@@ -61,6 +62,7 @@ mod roles;
 pub mod rolling;
 pub mod secret;
 pub mod spread;
+mod supersede;
 mod suspects;
 mod tags;
 mod task_stats;

@@ -190,6 +190,9 @@ struct StoredChange {
     app: AppId,
     from: Option<Version>,
     to: Option<Version>,
+    /// Absent when it equals `from`; empty when the app runs nothing meanwhile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    meanwhile: Option<Vec<Version>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -387,6 +390,8 @@ impl Core {
                     app: c.app.clone(),
                     from: version(&c.from),
                     to: version(&c.to),
+                    meanwhile: (version(&c.meanwhile) != version(&c.from))
+                        .then(|| version(&c.meanwhile).into_iter().collect()),
                 })
                 .collect(),
             steps: deployment
@@ -558,7 +563,9 @@ impl Core {
                     .map(|v| self.definition(key, &change.app, v))
                     .transpose()
             };
+            let meanwhile = change.meanwhile.map_or(change.from, |mut one| one.pop());
             changes.push(Change {
+                meanwhile: find(meanwhile)?,
                 from: find(change.from)?,
                 to: find(change.to)?,
                 app: change.app,

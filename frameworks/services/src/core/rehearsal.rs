@@ -25,6 +25,7 @@ impl Core {
         &self,
         now: Timestamp,
         real: Vec<(AppId, Target)>,
+        joined: Vec<Change>,
         layers: &Layers,
         changes: bool,
     ) -> Answer {
@@ -38,9 +39,15 @@ impl Core {
                     Some(Arc::new(*app))
                 }
             };
-            Change { app, from, to }
+            Change {
+                meanwhile: self.current(&app),
+                app,
+                from,
+                to,
+            }
         });
-        let real: Vec<Change> = real.collect();
+        let mut real: Vec<Change> = real.chain(joined).collect();
+        real.sort_by(|a, b| a.app.cmp(&b.app));
         let steps = deployment::plan(&real, |app| self.has_stale(app), layers);
         let mut body = json!({ "steps": steps_view(&steps, &real) });
         if changes {

@@ -414,9 +414,13 @@ impl Core {
         let undoing = self.undoing(number);
         let apps: Vec<AppId> = undoing.iter().map(|(app, _)| app.clone()).collect();
         let groups = self.groups_before(number);
-        let begun = self.change_all(now, undoing, groups, true)?;
+        let mut begun = self.change_all(now, undoing, groups, true)?;
         // Undoing what changed nothing starts no deployment that would replace it.
         self.cancel(number);
+        if begun.id == id {
+            begun = self.new_deployment(now);
+            self.complete_at_once(&begun);
+        }
         for app in apps {
             self.count_as_present(&app);
         }

@@ -17,6 +17,7 @@ mod roles;
 mod rollbacks;
 mod size;
 mod spread;
+mod superseded;
 mod versions;
 
 use std::time::Duration;
