@@ -311,6 +311,24 @@ fn instances_and_executors_are_spread() {
 }
 
 #[test]
+fn an_app_with_a_volume_starts_at_once_beside_another_app() {
+    let volume = json!({ "container": { "type": "MESOS", "volumes": [{ "containerPath": "data", "mode": "RW", "persistent": { "size": 100 } }] } });
+    let db = App.of("db", 1, 1).with(volume);
+    for seed in 0..4 {
+        for cores in [2, 8] {
+            for (other, pause) in [("api", 0.0), ("web", 0.0), ("api", 0.004), ("web", 0.01)] {
+                let mut c = Cluster::new(seed, &[cores]);
+                let both = [db.clone(), App.of(other, 1, 1)];
+                c.submit(&both[(seed % 2) as usize]);
+                c.pass(pause);
+                c.submit(&both[1 - (seed % 2) as usize]);
+                c.expect_start("", 2, 0.5);
+            }
+        }
+    }
+}
+
+#[test]
 fn an_app_with_a_volume_gets_room_on_the_agent_with_its_data() {
     let volume = json!({ "container": { "type": "MESOS", "volumes": [{ "containerPath": "data", "mode": "RW", "persistent": { "size": 100 } }] } });
     let db = App.of("db", 1, 4).team("prod").with(volume);

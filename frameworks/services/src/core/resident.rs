@@ -163,11 +163,13 @@ impl Core {
         let wanted = volumes
             .scalar(&Name::DISK)
             .saturating_add(spec.amounts().disk);
-        let mut could = rooms.iter_mut().zip(verdicts).filter(|(room, verdict)| {
-            let is_untouched = room.len == 0 && room.operations.is_empty();
-            verdict.is_ok() && is_untouched && room.left.plain().scalar(&Name::DISK) >= wanted
+        let could = rooms.iter_mut().zip(verdicts).filter(|(room, verdict)| {
+            verdict.is_ok() && room.left.plain().scalar(&Name::DISK) >= wanted
         });
-        let Some((room, _)) = could.next() else {
+        let mut could = could.map(|(room, _)| room).peekable();
+        // The rest of an offer with launches is refused for `decline_for`, so ask for it again.
+        self.news |= could.peek().is_some();
+        let Some(room) = could.find(|room| room.len == 0 && room.operations.is_empty()) else {
             return;
         };
         let reserved = volumes.relotted(Lot::without_volume);
@@ -189,7 +191,6 @@ impl Core {
             });
         }
         self.save_instance(&spec.id, id);
-        self.news = true;
     }
 
     /// Takes an instance's volumes out of its room; what its task has of them.
@@ -234,7 +235,7 @@ impl Core {
                     room.operations.extend(operations);
                 }
                 // With the next offer.
-                Some(_) => self.littered = true,
+                Some(_) => (self.littered, self.news) = (true, true),
                 None if self.fleets.values().any(|fleet| fleet.contains_key(&id)) => {}
                 None => {
                     self.left.remove(&id);
