@@ -228,11 +228,14 @@ pub struct ReadinessCheck {
     pub preserve_last_response: bool,
 }
 
-/// A line of shell that exits with 0 when all is well.
+/// A command that exits with 0 when all is well.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckCommand {
-    /// The line.
+    /// A line for the shell. With `argv`, the same words in quotes.
     pub value: String,
+    /// The program and its arguments, run without a shell. Marathon does not have this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub argv: Vec<String>,
 }
 
 /// How health is asked.

@@ -10,6 +10,7 @@ use allotment_types::{Fixed, Name, Random, Ranges, Resources, TaskId};
 use prost::Message;
 
 use super::app::{App, CheckProtocol, HealthCheck};
+use super::check::Program;
 use super::constraint::{Peers, Place};
 use super::id::InstanceId;
 use super::ports::Port;
@@ -313,10 +314,13 @@ pub(super) fn agents_check(check: &HealthCheck, ports: &[Port<'_>]) -> Option<ap
     match check.protocol {
         CheckProtocol::Command => {
             wire.r#type = Some(Type::Command.into());
-            wire.command = Some(api::CommandInfo {
-                value: check.command.as_ref().map(|command| command.value.clone()),
-                ..Default::default()
-            });
+            wire.command = check
+                .command
+                .as_ref()
+                .map(|command| match command.argv.as_slice() {
+                    [] => Program::Shell(command.value.clone()).to_wire(),
+                    argv => Program::Argv(argv.to_vec()).to_wire(),
+                });
         }
         CheckProtocol::Http
         | CheckProtocol::Https

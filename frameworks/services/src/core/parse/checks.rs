@@ -4,8 +4,10 @@ use serde_json::Value;
 
 use super::super::answer::Problems;
 use super::super::app::{CheckCommand, CheckProtocol, HealthCheck};
+use super::super::check::Program;
 use super::super::json::Fields;
 use super::SECONDS_MAX;
+use super::start::check_text;
 
 pub(super) fn read(f: &mut Fields<'_>, n_ports: usize, p: &mut Problems) -> Vec<HealthCheck> {
     let mut checks = Vec::new();
@@ -122,12 +124,27 @@ fn command(c: &mut Fields<'_>, protocol: CheckProtocol, p: &mut Problems) -> Opt
     if !is_command {
         p.rule(c.at("command"), "only a COMMAND health check has one");
     }
-    let value = inner.text("value", p).unwrap_or_default();
+    let argv = inner.texts("argv", p).unwrap_or_default();
+    let line = Program::Argv(argv.clone()).line();
+    let value = inner.text("value", p).unwrap_or_else(|| line.clone());
+    if !argv.is_empty() && value != line {
+        p.rule(
+            inner.at("value"),
+            "differs from argv; give only one of them",
+        );
+    }
+    if argv.first().is_some_and(String::is_empty) {
+        p.rule(
+            inner.at("argv(0)"),
+            "names the program and must not be empty",
+        );
+    }
+    check_text(&inner.at("value"), &value, p);
     if value.is_empty() {
         p.rule(inner.at("value"), "must not be empty");
     }
     inner.finish(p);
-    Some(CheckCommand { value })
+    Some(CheckCommand { value, argv })
 }
 
 /// The path of a check over HTTP; as in Marathon its first slash may be left out.

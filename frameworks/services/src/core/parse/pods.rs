@@ -254,7 +254,10 @@ fn health_check(check: &Check, ports: &[PortMapping]) -> HealthCheck {
     };
     HealthCheck {
         grace_period_seconds: check.grace_period_seconds.unwrap_or(0).into(),
-        command: command.map(|value| CheckCommand { value }),
+        command: command.map(|value| CheckCommand {
+            value,
+            argv: Vec::new(),
+        }),
         ignore_http1xx: false,
         ip_protocol: None,
         interval_seconds: check.interval_seconds.into(),
