@@ -107,7 +107,12 @@ fn rules_are_broken_at_a_path() {
         (json!({"env": {"A=B": "1"}}), "/env/A=B"),
         (json!({"env": {"A": {"secret": "s"}}}), "/env/A/secret"),
         (json!({"env": {"A": {"value": "s"}}}), "/env/A/secret"),
-        (json!({"residency": {}}), "/residency"),
+        (json!({"uris": ["https://<bucket>/a.tgz"]}), "/uris(0)"),
+        (json!({"uris": ["http:///a.tgz"]}), "/uris(0)"),
+        (
+            json!({"healthChecks": [{"protocol": "COMMAND", "command": {"value": "a", "argv": ["b"]}}]}),
+            "/healthChecks(0)/command/value",
+        ),
         (json!({"env": ["A"]}), "/env"),
         (json!({"labels": {"a": 1}}), "/labels/a"),
         (json!({"constraints": [["hostname"]]}), "/constraints(0)"),
@@ -172,10 +177,6 @@ fn rules_are_broken_at_a_path() {
             "/healthChecks(0)/protocol",
         ),
         (check(json!({"portIndex": 1})), "/healthChecks(0)/portIndex"),
-        (
-            check(json!({"portIndex": 0, "port": 80})),
-            "/healthChecks(0)",
-        ),
         (
             check(json!({"path": "/ HTTP/1.1\r\nX: y"})),
             "/healthChecks(0)/path",

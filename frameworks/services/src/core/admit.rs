@@ -58,11 +58,14 @@ impl Core {
 
     /// Refuses persistent volumes where none can be kept, and other ones than the app has already.
     fn check_kept_volumes(&self, app: &App, present: Option<&App>) -> Result<(), Answer> {
+        fn kept(app: &App) -> BTreeSet<(&str, u64)> {
+            app.kept_volumes().collect()
+        }
         let sentence = if app.is_resident() && self.role_of(app) == Role::star() {
             "persistent volumes are kept for a role, and this framework has none; start allot \
              services with --role NAME (allot local --services-role NAME), or give the name of \
              the top-level group as role"
-        } else if present.is_some_and(|present| !present.kept_volumes().eq(app.kept_volumes())) {
+        } else if present.is_some_and(|present| kept(present) != kept(app)) {
             "persistent volumes cannot be changed; remove the app with its data, and add it anew"
         } else {
             return Ok(());

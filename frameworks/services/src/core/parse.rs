@@ -175,12 +175,9 @@ fn read_app(mut f: Fields<'_>, id: Option<&AppId>, role: &Role, p: &mut Problems
     let disk = read_amount(&mut f, "disk", 0.0, p);
     let gpus = f.whole("gpus", (0, GPUS_MAX), p).unwrap_or(0);
     let gpus = u32::try_from(gpus).unwrap_or(u32::MAX);
-    f.unsupported(
-        "storeUrls",
-        is_empty,
-        "is no longer part of Marathon; use fetch",
-        p,
-    );
+    if f.any("storeUrls").is_some_and(|urls| !is_empty(urls)) {
+        p.ignored("/storeUrls", "is ignored, as since Marathon 1.5; use fetch");
+    }
     let executor_resources = amounts::read(&mut f, "executorResources", Amounts::EXECUTOR, p);
     let all = Amounts {
         cpus,

@@ -42,6 +42,51 @@ fn what_marathon_lets_pass_is_taken_and_read_back_the_same() {
 }
 
 #[test]
+fn settings_that_marathon_ignores_are_accepted_with_a_warning() {
+    let mut w = World::new().agent("a1", AGENT);
+    let command = |line: &str| json!({"protocol": "COMMAND", "command": {"value": line}});
+    let app = json!({"id": "/web", "cmd": "serve", "residency": {}, "storeUrls": ["http://a/b"],
+        "healthChecks": [command("first"), command("second"), {"port": 80, "portIndex": 0}]});
+    let made = w.post(&app.to_string()).body.unwrap();
+    let warnings = made["warnings"].as_array().unwrap().iter();
+    let mut paths: Vec<&str> = warnings.filter_map(|it| it["path"].as_str()).collect();
+    paths.sort_unstable();
+    assert_eq!(
+        paths,
+        [
+            "/healthChecks(1)",
+            "/healthChecks(2)/portIndex",
+            "/residency",
+            "/storeUrls"
+        ]
+    );
+    let checks = &made["healthChecks"];
+    assert_eq!(
+        json!([
+            checks[0]["command"]["value"],
+            checks[1]["port"],
+            made["residency"]
+        ]),
+        json!(["first", 80, null])
+    );
+}
+
+#[test]
+fn a_health_check_with_argv_runs_without_a_shell_and_can_be_sent_back() {
+    let mut w = World::new().agent("a1", AGENT);
+    let check = json!({"protocol": "COMMAND", "command": {"argv": ["probe", "a b"]}});
+    w.post(&json!({"id": "/web", "cmd": "serve", "healthChecks": [check]}).to_string());
+    let scaled = w.ask("PUT", "/v2/apps/web?force=true", r#"{"instances":2}"#);
+    assert_eq!(scaled.status, 200);
+    w.restart();
+    w.settle();
+    let check = w.tasks[&w.running()[0]].task.health_check.clone().unwrap();
+    let command = check.command.unwrap();
+    assert_eq!((command.shell(), command.value()), (false, "probe"));
+    assert_eq!(command.arguments, ["probe", "a b"]);
+}
+
+#[test]
 fn an_external_volume_has_one_user_even_in_a_restart() {
     let mut w = World::new().agent("a1", AGENT);
     let app = |id: &str| {

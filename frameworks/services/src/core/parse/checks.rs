@@ -10,9 +10,19 @@ use super::SECONDS_MAX;
 use super::start::check_text;
 
 pub(super) fn read(f: &mut Fields<'_>, n_ports: usize, p: &mut Problems) -> Vec<HealthCheck> {
-    let mut checks = Vec::new();
+    let mut checks: Vec<HealthCheck> = Vec::new();
     for (i, value) in f.list("healthChecks", p).into_iter().flatten().enumerate() {
-        if let Some(check) = read_check(i, value, n_ports, p) {
+        let Some(check) = read_check(i, value, n_ports, p) else {
+            continue;
+        };
+        // Marathon accepts several, and passes only the first to the agent.
+        let is_command = |check: &HealthCheck| check.protocol == CheckProtocol::Command;
+        if is_command(&check) && checks.iter().any(is_command) {
+            p.ignored(
+                format!("/healthChecks({i})"),
+                "is ignored, because only the first COMMAND check runs; join the commands with &&",
+            );
+        } else {
             checks.push(check);
         }
     }
@@ -51,7 +61,10 @@ fn read_check(i: usize, value: &Value, n_ports: usize, p: &mut Problems) -> Opti
     let port = c.whole("port", (1, 65_535), p);
     let port_index = c.whole("portIndex", (0, 65_535), p);
     if port.is_some() && port_index.is_some() {
-        p.rule(at.clone(), "give port or portIndex, not both");
+        p.ignored(
+            c.at("portIndex"),
+            "is ignored, because port is given; remove one of them",
+        );
     }
     let command = command(&mut c, protocol, p);
     let index = match (port, port_index) {

@@ -385,9 +385,9 @@ pub(super) fn residency(f: &mut Fields<'_>, has: bool, p: &mut Problems) -> Opti
     };
     if let Some(mut inner) = f.inner("residency", p) {
         if !has {
-            p.rule(
+            p.ignored(
                 "/residency",
-                "only apps with a persistent volume in container.volumes are resident",
+                "is ignored, because the app has no persistent volume in container.volumes",
             );
         }
         let timeout = inner.whole("relaunchEscalationTimeoutSeconds", (0, SECONDS_MAX), p);

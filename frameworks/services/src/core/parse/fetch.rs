@@ -56,6 +56,13 @@ pub(super) fn files(f: &mut Fields<'_>, key: &'static str, p: &mut Problems) -> 
     files.into_iter().flatten().collect()
 }
 
+/// Whether the part of a URL after its scheme starts with a host that an agent could contact.
+fn has_host(rest: &str) -> bool {
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let host = authority.trim_end().rsplit('@').next().unwrap_or_default();
+    host.parse::<http::uri::Authority>().is_ok()
+}
+
 fn check_fetch(at: &str, file: &Fetch, p: &mut Problems) {
     let known = ["/", "file:///", "http://", "https://"];
     if !known.iter().any(|start| file.uri.starts_with(start)) {
@@ -65,6 +72,15 @@ fn check_fetch(at: &str, file: &Fetch, p: &mut Problems) {
                 "{:?} cannot be fetched yet; give an absolute path, file:///, http:// or https://",
                 file.uri.chars().take(80).collect::<String>()
             ),
+        );
+    }
+    if let Some(("http" | "https", rest)) = file.uri.split_once("://")
+        && !has_host(rest)
+    {
+        let shown: String = file.uri.chars().take(80).collect();
+        p.rule(
+            at,
+            format!("{shown:?} has no valid host; use a URL such as https://HOST/FILE"),
         );
     }
     if let Some(dest) = &file.dest_path
