@@ -6,17 +6,17 @@
 //! - [`api`]: the way to the framework.
 //! - [`view`]: apps in lists and one by one.
 //! - [`compose`]: compose files as groups of apps; [`diff`]: what a change would do.
-//! - `pods`, `versions`, `logs`: what their names say.
+//! - `import`, `pods`, `versions`, `logs`: what their names say.
 
 mod api;
 mod compose;
 mod diff;
+mod import;
 mod logs;
 mod pods;
 mod versions;
 mod view;
 
-use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::process::ExitCode;
 
@@ -74,7 +74,7 @@ enum Command {
         /// Read the definition from this file; `-` reads stdin
         file: String,
     },
-    /// Import the services of a Docker Compose file as a group of apps
+    /// Create or update a group of apps from a Docker Compose file
     ///
     /// Example: `allot app import compose.yml --name shop`
     Import {
@@ -186,6 +186,16 @@ enum Command {
 
 /// Runs the command.
 pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+    if let Command::Import {
+        file,
+        name,
+        print: true,
+        ..
+    } = &args.command
+    {
+        import::print(ctx, &import::read(file, name.as_deref())?)?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let api = Api {
         url: ctx.services_url().await?,
     };
@@ -197,23 +207,10 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         } => add(ctx, &api, read(&file)?, dry_run, change).await?,
         Command::Diff { file } => diff::diff(ctx, &api, read(&file)?).await?,
         Command::Import {
-            file,
-            name,
-            print,
-            change,
+            file, name, change, ..
         } => {
-            let group = import(&file, name.as_deref())?;
-            if print {
-                let format = match ctx.output {
-                    Format::Table => Format::Json,
-                    format => format,
-                };
-                output::one(format, &group, &[])?;
-            } else {
-                compose::check_len(&group)
-                    .map_err(|why| Failure::Usage(format!("{file} cannot be imported: {why}")))?;
-                add(ctx, &api, group, false, change).await?;
-            }
+            let imported = import::read(&file, name.as_deref())?;
+            import::apply(ctx, &api, &file, imported, change).await?;
         }
         Command::List { watch } => {
             output::listing(ctx.output, watch, async || api.apps().await).await?;
@@ -293,33 +290,6 @@ fn read(file: &str) -> anyhow::Result<Value> {
         let from = if file == "-" { "stdin" } else { file };
         Failure::Usage(format!("{from} holds no JSON: {error}")).into()
     })
-}
-
-/// A compose file as a group of apps; what of it is left out is told.
-fn import(file: &str, name: Option<&str>) -> anyhow::Result<Value> {
-    let bytes = bytes_of(file)?;
-    let here = std::env::current_dir().context("cannot tell the present folder")?;
-    let path = here.join(if file == "-" { "stdin" } else { file });
-    let folder = path.parent().unwrap_or(&here);
-    let mut variables = match std::fs::read(folder.join(".env")) {
-        Ok(bytes) => compose::env_file(&bytes)
-            .map_err(|error| Failure::Usage(format!("{}/.env: {error}", folder.display())))?,
-        Err(_) => BTreeMap::new(),
-    };
-    let given = std::env::vars_os();
-    variables
-        .extend(given.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))));
-    let around = compose::Around {
-        folder,
-        variables,
-        name,
-    };
-    let imported = compose::import(&bytes, &around)
-        .map_err(|error| Failure::Usage(format!("{file} cannot be imported: {error}")))?;
-    for note in &imported.notes {
-        output::note(note);
-    }
-    Ok(imported.group)
 }
 
 fn bytes_of(file: &str) -> anyhow::Result<Vec<u8>> {

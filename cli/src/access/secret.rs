@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Cell, Row, Watch};
 
-const VALUE_MAX: usize = 64 * 1024;
+pub(crate) const VALUE_MAX: usize = 64 * 1024;
 
 /// Arguments of `allot secret`.
 #[derive(Debug, clap::Args)]
@@ -92,6 +92,19 @@ fn read_value(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
     .map_err(Failure::Usage)
 }
 
+/// Creates or replaces a secret, and returns its full path.
+pub(crate) async fn set(ctx: &Context, path: String, value: Vec<u8>) -> anyhow::Result<String> {
+    let request = PutSecretRequest {
+        path,
+        value: value.into(),
+    };
+    let stored = SecretsClient::new(ctx.leader().await?).put(request).await;
+    Ok(stored
+        .map_err(|status| ctx.refused(&status))?
+        .into_inner()
+        .path)
+}
+
 /// Runs the command.
 pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     let client = async || {
@@ -101,10 +114,8 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     let refused = |status| ctx.refused(&status);
     match args.command {
         Command::Set { path, file } => {
-            let value = read_value(file.as_deref())?.into();
-            let stored = client().await?.put(PutSecretRequest { path, value }).await;
-            let stored = stored.map_err(refused)?.into_inner();
-            output::line(&format!("secret {} is set", stored.path))?;
+            let path = set(ctx, path, read_value(file.as_deref())?).await?;
+            output::line(&format!("secret {path} is set"))?;
         }
         Command::Get { path } => {
             let found = client()

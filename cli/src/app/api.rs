@@ -66,15 +66,24 @@ impl Api {
         Ok(self.get::<One>(&app_path(app, "", false)?).await?.app)
     }
 
-    /// Returns when this deployment is over; tells meanwhile what its tasks wait for.
+    /// Returns when this deployment is over; tells meanwhile what its tasks wait for. Fails when
+    /// another deployment has replaced it.
     pub(super) async fn wait(&self, deployment: &str) -> anyhow::Result<()> {
-        let mut told = None;
+        let (mut told, mut apps) = (None, Vec::new());
         loop {
             let running: Vec<Value> = self.get("/v2/deployments").await?;
             let id = |d: &&Value| d.get("id").and_then(Value::as_str) == Some(deployment);
             let Some(ours) = running.iter().find(id) else {
-                return Ok(());
+                let overlaps = |d: &&Value| affected(d).iter().any(|app| apps.contains(app));
+                return match running.iter().find(overlaps).and_then(|d| d["id"].as_str()) {
+                    Some(other) => Err(anyhow::anyhow!(
+                        "deployment {deployment} was replaced by deployment {other}; check the \
+                         apps with `allot app list`"
+                    )),
+                    None => Ok(()),
+                };
             };
+            apps = affected(ours);
             let actions = ours.get("currentActions").and_then(Value::as_array);
             let results = actions.into_iter().flatten();
             let results = results.filter_map(|action| action.get("readinessCheckResults"));
@@ -88,6 +97,12 @@ impl Api {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
+}
+
+/// The apps and pods that a deployment changes.
+fn affected(deployment: &Value) -> Vec<Value> {
+    let lists = ["affectedApps", "affectedPods"].map(|key| deployment[key].as_array());
+    lists.into_iter().flatten().flatten().cloned().collect()
 }
 
 /// Refusals that read better at a terminal than in Marathon's words: a lock, with the command that

@@ -1,113 +1,199 @@
-//! `allot app import`: a compose file as a group of apps.
+//! Converts a Compose file into a group of apps, without contacting the cluster.
 //!
-//! Pure: text, folder and variables in, Marathon's JSON and notes out. Whatever has no meaning here
-//! is named in a note, never dropped in silence.
+//! Every key is converted or named in a note. [`Fields`] enforces this: it reports the keys that
+//! nothing has read.
 //!
+//! - `variables`, `dotenv`: interpolation, `.env` and `env_file`.
+//! - `fields`: typed access to a mapping.
 //! - `service`: one service as an app.
-//! - `options`: what Docker takes as options, and the kinds of lists that compose knows.
-//! - `variables`: `${NAME:-default}`.
+//! - `command`, `options`, `network`, `mounts`, `resources`, `health`: the parts of a service.
 
+mod command;
+mod dotenv;
+mod fields;
+mod health;
+mod mounts;
+mod network;
 mod options;
+mod resources;
 mod service;
+#[cfg(test)]
+mod tests;
 mod variables;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use allotment_services::core::json::BODY_LEN_MAX;
 use allotment_types::text;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
+use serde_yaml_ng::Value as Yaml;
 
-pub(super) use service::env_file;
+use fields::{Fields, Notes};
+use variables::Variables;
 
-/// The group that a file describes, and what of the file is left out.
+/// The result of a conversion.
 #[derive(Debug)]
 pub(super) struct Imported {
     pub(super) group: Value,
-    pub(super) notes: Vec<String>,
+    /// The values that the apps expect in the cluster's secret store, by path.
+    pub(super) secrets: BTreeMap<String, Vec<u8>>,
+    /// What differs from Docker Compose.
+    pub(super) notes: BTreeSet<String>,
 }
 
 /// What a file is read with.
 #[derive(Debug)]
 pub(super) struct Around<'a> {
-    /// The file's folder: relative paths count from there.
+    /// The file's directory, which has `.env` and is the base of relative paths.
     pub(super) folder: &'a Path,
-    /// The environment, after the folder's `.env`.
-    pub(super) variables: BTreeMap<String, String>,
-    /// What the group is called, instead of what the file says.
+    /// The caller's environment. It overrides `.env`.
+    pub(super) variables: Variables,
+    /// Overrides the group's name.
     pub(super) name: Option<&'a str>,
 }
 
-/// Reads a compose file.
+/// What the services of a file share.
+struct Project<'a> {
+    folder: &'a Path,
+    variables: Variables,
+    /// The names of the services that are imported.
+    services: BTreeSet<String>,
+    /// The networks that the file declares, and whether each is internal.
+    networks: BTreeMap<String, bool>,
+    storage: mounts::Storage,
+}
+
+/// Converts a Compose file.
 ///
 /// # Errors
-/// A sentence that names the place.
+/// A message that names the key.
 pub(super) fn import(bytes: &[u8], around: &Around<'_>) -> Result<Imported, String> {
+    let notes = Notes::default();
+    let mut file = parse(bytes)?;
+    let mut variables = dotenv::project(around.folder, &around.variables, &notes)?;
+    let name = project_name(file["name"].take(), around, &variables, &notes)?;
+    variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
+    variables::fill(&mut file, "", &variables, &notes)?;
+    let mut top = Fields::new(String::new(), file, &notes)?;
+    // Compose ignores it too.
+    top.take("version");
+    if top.take("include").is_some() {
+        top.note("include", service::RESOLVE_FIRST);
+    }
+    let services = enabled(top.named("services")?, &variables)?;
+    let group = match around.name {
+        Some(given) => format!("/{}", given.trim_matches('/')),
+        None => format!("/{}", label(&name)),
+    };
+    let project = Project {
+        folder: around.folder,
+        services: services.keys().cloned().collect(),
+        networks: network::declared(&mut top, &name)?,
+        storage: mounts::Storage::declared(&mut top, &group, &name)?,
+        variables,
+    };
+    drop(top);
+    let mut apps: BTreeMap<String, service::Service> = BTreeMap::new();
+    for (name, fields) in services {
+        let service = service::read(&name, fields, &project)?;
+        if let Some(other) = apps.insert(label(&name), service) {
+            return Err(format!(
+                "services.{name} and services.{} both become the app {}; rename one",
+                other.name,
+                label(&name)
+            ));
+        }
+    }
+    let mut apps: Vec<service::Service> = apps.into_values().collect();
+    project.storage.attach_volumes(&mut apps, &notes);
+    if apps.len() > 1 {
+        notes.add(
+            "services cannot resolve each other by name; publish the ports that other services \
+             use, and set their addresses in `environment`",
+        );
+    }
+    let secrets = apps.iter().flat_map(|app| app.secrets.clone()).collect();
+    let apps: Vec<Value> = apps.into_iter().map(service::Service::into_app).collect();
+    Ok(Imported {
+        group: json!({ "id": group, "apps": apps }),
+        secrets,
+        notes: notes.take(),
+    })
+}
+
+fn parse(bytes: &[u8]) -> Result<Value, String> {
     if bytes.len() > BODY_LEN_MAX {
         return Err(format!(
-            "it has {} bytes, at most {BODY_LEN_MAX} are read",
+            "it has {} bytes, and the limit is {BODY_LEN_MAX}; split it into several files",
             bytes.len()
         ));
     }
     let text = text::decode(bytes).map_err(|error| error.to_string())?;
-    let mut yaml: serde_yaml_ng::Value =
-        serde_yaml_ng::from_str(&text).map_err(|error| error.to_string())?;
-    yaml.apply_merge().map_err(|error| error.to_string())?;
-    let mut file = match serde_json::to_value(yaml) {
-        Ok(Value::Object(file)) => file,
-        _ => return Err("it is no compose file: its top must be a list of names".to_owned()),
-    };
-    for value in file.values_mut() {
-        variables::fill(value, &around.variables)?;
+    let mut yaml: Yaml = serde_yaml_ng::from_str(&text).map_err(|error| error.to_string())?;
+    merge(&mut yaml).map_err(|error| error.to_string())?;
+    match serde_json::to_value(yaml) {
+        Ok(file) if file["services"].is_object() => Ok(file),
+        _ => Err("it has no `services` mapping, so it is not a Compose file".to_owned()),
     }
-    let mut notes = Vec::new();
-    let named = file
-        .remove("name")
-        .and_then(|name| Some(name.as_str()?.to_owned()));
-    let folder = around.folder.file_name().map(|name| name.to_string_lossy());
-    let name = around.name.map(str::to_owned).or(named);
-    let name = name.or_else(|| folder.map(|folder| label(&folder)));
-    let name = name
-        .filter(|name| !name.is_empty())
-        .unwrap_or_else(|| "compose".to_owned());
-    let Some(Value::Object(services)) = file.remove("services") else {
-        return Err("it has no `services`, which every compose file has".to_owned());
-    };
-    let mut apps: BTreeMap<String, Value> = BTreeMap::new();
-    for (service, fields) in services {
-        let Value::Object(fields) = fields else {
-            return Err(format!("services.{service} must be a list of names"));
-        };
-        let id = label(&service);
-        if let Some(app) = service::app(
-            &service,
-            fields,
-            around.folder,
-            &around.variables,
-            &mut notes,
-        )? && apps.insert(id.clone(), app).is_some()
-        {
-            return Err(format!(
-                "services.{service} and another one are both called {id} here; rename one"
-            ));
-        }
-    }
-    if apps.len() > 1 {
-        notes.push(
-            "services do not find each other by name: publish the ports that others use, and give \
-             these an address in `environment`"
-                .to_owned(),
-        );
-    }
-    for key in file.keys().filter(|key| !is_silent(key)) {
-        notes.push(format!("{key} has no meaning here and is left out"));
-    }
-    let apps: Vec<Value> = apps.into_values().collect();
-    let group = json!({ "id": format!("/{}", name.trim_start_matches('/')), "apps": apps });
-    Ok(Imported { group, notes })
 }
 
-/// Refuses a group that no request could hold: anchors make much of a small file.
+/// Applies `<<` from the inside out, because `apply_merge` alone skips a `<<` in a merged mapping.
+fn merge(yaml: &mut Yaml) -> Result<(), serde_yaml_ng::Error> {
+    match yaml {
+        Yaml::Mapping(all) => all.values_mut().try_for_each(merge)?,
+        Yaml::Sequence(all) => all.iter_mut().try_for_each(merge)?,
+        _ => {}
+    }
+    yaml.apply_merge()
+}
+
+/// The project's name as Compose writes it: lower-case letters, digits, `_` and `-`.
+fn project_name(
+    mut in_file: Value,
+    around: &Around<'_>,
+    variables: &Variables,
+    notes: &Notes,
+) -> Result<String, String> {
+    variables::fill(&mut in_file, "name", variables, notes)?;
+    let folder = around.folder.file_name().map(|name| name.to_string_lossy());
+    let candidates = [
+        around.name,
+        variables.get("COMPOSE_PROJECT_NAME").map(String::as_str),
+        in_file.as_str(),
+        folder.as_deref(),
+    ];
+    let mut candidates = candidates.into_iter().flatten();
+    let name = candidates.find(|name| !label(name).is_empty());
+    let parts: Vec<String> = name.unwrap_or("compose").split('_').map(label).collect();
+    Ok(parts.join("_").trim_matches('_').to_owned())
+}
+
+/// The services without a profile, and those of the profiles in `COMPOSE_PROFILES`.
+fn enabled<'a>(
+    services: BTreeMap<String, Fields<'a>>,
+    variables: &Variables,
+) -> Result<BTreeMap<String, Fields<'a>>, String> {
+    let active = variables.get("COMPOSE_PROFILES").map_or("", String::as_str);
+    let is_active = |profile: &String| {
+        let mut active = active.split(',').map(str::trim);
+        active.any(|name| name == profile || name == "*")
+    };
+    let mut enabled = BTreeMap::new();
+    for (name, mut fields) in services {
+        let profiles = fields.texts("profiles")?;
+        if profiles.is_empty() || profiles.iter().any(is_active) {
+            enabled.insert(name, fields);
+        } else {
+            let said = "is not in COMPOSE_PROFILES, so the service is not imported";
+            fields.note("profiles", said);
+            fields.discard();
+        }
+    }
+    Ok(enabled)
+}
+
+/// Rejects a group that exceeds the request limit. Anchors can make a small file that large.
 pub(super) fn check_len(group: &Value) -> Result<(), String> {
     let (len, n) = (
         group.to_string().len(),
@@ -117,14 +203,9 @@ pub(super) fn check_len(group: &Value) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "its {n} services make a group of {len} bytes, and at most {BODY_LEN_MAX} are taken at \
-         once; split it into several files"
+        "its {n} services make a group of {len} bytes, and the limit is {BODY_LEN_MAX}; split it \
+         into several files"
     ))
-}
-
-/// What says nothing, or is told where it is used.
-fn is_silent(key: &str) -> bool {
-    matches!(key, "version" | "volumes" | "networks") || key.starts_with("x-")
 }
 
 /// A name as a part of an app's id.
@@ -135,133 +216,4 @@ fn label(name: &str) -> String {
     };
     let label: String = name.chars().map(plain).collect();
     label.trim_matches('-').to_owned()
-}
-
-/// The fields of something, taken out one by one; what stays was not understood.
-struct Fields {
-    /// Where it stands: `services.web`.
-    at: String,
-    left: Map<String, Value>,
-}
-
-impl Fields {
-    fn take(&mut self, key: &str) -> Option<Value> {
-        self.left.remove(key).filter(|value| !value.is_null())
-    }
-
-    fn text(&mut self, key: &str) -> Option<String> {
-        self.take(key).as_ref().and_then(scalar)
-    }
-
-    fn inner(&mut self, key: &str) -> Option<Self> {
-        let Some(Value::Object(left)) = self.take(key) else {
-            return None;
-        };
-        let at = format!("{}.{key}", self.at);
-        Some(Self { at, left })
-    }
-
-    /// Notes what nobody took.
-    fn finish(self, notes: &mut Vec<String>) {
-        let left = self.left.iter().filter(|(key, _)| !key.starts_with("x-"));
-        let left = left.filter(|(_, value)| !value.is_null());
-        notes.extend(
-            left.map(|(key, _)| format!("{}.{key} has no meaning here and is left out", self.at)),
-        );
-    }
-}
-
-/// A text, a number or a truth value as text.
-fn scalar(value: &Value) -> Option<String> {
-    match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
-        Value::Null | Value::Array(_) | Value::Object(_) => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn read(text: &str) -> Result<Imported, String> {
-        import(
-            text.as_bytes(),
-            &Around {
-                folder: Path::new("/srv/My Shop"),
-                variables: BTreeMap::from([("TAG".to_owned(), "15".to_owned())]),
-                name: None,
-            },
-        )
-    }
-
-    #[test]
-    fn a_file_becomes_a_group_of_apps_that_agents_can_run() {
-        let imported = read(
-            "x-common: &common\n  restart: always\n  environment: {MODE: test, DEBUG: true}\n\
-             services:\n  web_1:\n    <<: *common\n    image: nginx:${VERSION:-1.27}\n    ports: ['8080:80', 443]\n\
-             \x20   volumes: ['./html:/usr/share/nginx/html:ro']\n    depends_on: {db: {condition: service_healthy}}\n\
-             \x20   command: nginx -g 'daemon off;'\n    deploy: {replicas: 2, resources: {limits: {cpus: '0.5', memory: 64M}}}\n\
-             \x20 db:\n    image: postgres:$TAG\n    build: .\n    cgroup_parent: x\n    healthcheck:\n      test: [CMD, pg_isready, -U, a b]\n      interval: 1m30s\n",
-        )
-        .unwrap();
-        assert_eq!(imported.group["id"], "/my-shop");
-        let (db, web) = (&imported.group["apps"][0], &imported.group["apps"][1]);
-        assert_eq!(db["container"]["docker"]["image"], "postgres:15");
-        assert_eq!(
-            db["healthChecks"][0]["command"]["value"],
-            "pg_isready -U 'a b'"
-        );
-        assert_eq!(db["healthChecks"][0]["intervalSeconds"], 90);
-        assert_eq!(web["id"], "web-1");
-        assert_eq!(web["args"], json!(["nginx", "-g", "daemon off;"]));
-        assert_eq!(web["env"], json!({"MODE": "test", "DEBUG": "true"}));
-        assert_eq!(web["dependencies"], json!(["db"]));
-        assert_eq!(
-            (&web["instances"], &web["cpus"], &web["mem"]),
-            (&json!(2), &json!(0.5), &json!(64.0))
-        );
-        let ports = &web["container"]["portMappings"];
-        assert_eq!(
-            ports[0],
-            json!({"containerPort": 80, "hostPort": 8080, "protocol": "tcp"})
-        );
-        assert_eq!(ports[1]["hostPort"], 0);
-        let volume = &web["container"]["volumes"][0];
-        assert_eq!(
-            (&volume["hostPath"], &volume["mode"]),
-            (&json!("/srv/My Shop/html"), &json!("RO"))
-        );
-        let notes = imported.notes.join("\n");
-        assert!(
-            notes.contains("services.db.build") && notes.contains("services.db.cgroup_parent"),
-            "{notes}"
-        );
-        assert!(!notes.contains("restart"), "{notes}");
-        // The framework takes every app as it is.
-        for app in [db, web] {
-            let role = allotment_types::Role::star();
-            allotment_services::core::parse::app(app, None, &role).unwrap();
-        }
-    }
-
-    #[test]
-    fn what_cannot_be_run_is_named() {
-        for (text, part) in [
-            ("services: {a: {build: .}}", "services.a"),
-            (
-                "services: {a: {image: x, ports: [web]}}",
-                "services.a.ports",
-            ),
-            ("services: {a: {image: '${NOBODY:?set it}'}}", "set it"),
-            ("services: {a_b: {image: x}, a-b: {image: x}}", "rename one"),
-            ("apps: []", "no `services`"),
-            ("- a", "no compose file"),
-            ("services: {a: &a {b: *a}}", ""),
-            ("a: [", ""),
-        ] {
-            let refused = read(text).unwrap_err();
-            assert!(refused.contains(part), "{text}: {refused}");
-        }
-    }
 }

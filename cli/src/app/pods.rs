@@ -23,7 +23,7 @@ pub(super) fn pod_path(pod: &str, suffix: &str, force: bool) -> anyhow::Result<S
 impl Api {
     /// What is at `target`, unless nothing is. Who may not look is refused by the request that follows,
     /// which names the right that he needs.
-    async fn find(&self, target: &str) -> anyhow::Result<Option<Value>> {
+    pub(super) async fn find(&self, target: &str) -> anyhow::Result<Option<Value>> {
         match self.get(target).await {
             Err(error)
                 if matches!(

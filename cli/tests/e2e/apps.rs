@@ -120,7 +120,7 @@ services:
   db:
     <<: *usual
     command: sleep 99
-    healthcheck: {test: "[ -f /made ]", interval: 1s, timeout: 1s}
+    healthcheck: {test: [CMD, cat, /made], interval: 1s, timeout: 1s}
   web:
     <<: *usual
     command: [sleep, "99"]
@@ -147,7 +147,7 @@ fn a_compose_file_runs_as_a_group_and_a_change_of_it_is_told_before() {
     save("compose.yml", COMPOSE);
     let made = ask(&["app", "import", "compose.yml", "--name", "shop", "--wait"]);
     assert_eq!(made.code, 0, "{}", made.stderr);
-    let left_out = "services.web.cgroup_parent has no meaning here";
+    let left_out = "services.web.cgroup_parent is not supported";
     assert!(made.stderr.contains(left_out), "{}", made.stderr);
     let shown = ask(&["app", "show", "/shop/web", "-o", "json"]).json();
     assert_eq!(shown["env"]["GREETING"], "hello");
@@ -167,6 +167,31 @@ fn a_compose_file_runs_as_a_group_and_a_change_of_it_is_told_before() {
     assert!(!told.contains("/shop/db"), "{told}");
     let exists = ask(&["app", "add", "--dry-run", "shop.json"]);
     assert_eq!(exists.code, 2, "{}", exists.stdout);
+
+    // Importing again updates the changed app, and keeps the one that the file has lost.
+    let only_web = r#"
+services:
+  web:
+    image: ${IMAGE}
+    network_mode: host
+    command: [sleep, "99"]
+    secrets: [token]
+    healthcheck: {test: '[ "$$(cat /run/secrets/token)" = hunter2 ]', interval: 1s}
+secrets: {token: {file: token.txt}}
+"#;
+    save("compose.yml", only_web);
+    save("token.txt", "hunter2");
+    let again = ask(&["app", "import", "compose.yml", "--name", "shop", "--wait"]);
+    assert_eq!(again.code, 0, "{}", again.stderr);
+    assert!(
+        again.stderr.contains("/shop/db is not in the file"),
+        "{}",
+        again.stderr
+    );
+    let shown = |app: &str| ask(&["app", "show", app, "-o", "json"]).json();
+    assert!(shown("/shop/web")["env"]["GREETING"].is_null());
+    assert_eq!(shown("/shop/web")["tasksHealthy"], 1);
+    assert_eq!(shown("/shop/db")["tasksHealthy"], 1);
 
     save("bad.yml", "services: {web: {build: .}}");
     let refused = ask(&["app", "import", "bad.yml"]);

@@ -1,192 +1,140 @@
-//! What compose writes as lists of several forms, and what becomes an option of Docker's.
+//! The keys of a service that become options of `docker run`.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 
-use allotment_types::resources;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::{Fields, scalar};
-use crate::roles;
+use super::fields::{Fields, join};
+use super::service::Service;
 
-/// Keys whose values are options of `docker run` as they stand, once or several times.
-const OPTIONS: [(&str, &str); 14] = [
+/// Keys whose values are passed on unchanged, with the option's name.
+const OPTIONS: [(&str, &str); 11] = [
     ("hostname", "hostname"),
     ("working_dir", "workdir"),
     ("user", "user"),
-    ("read_only", "read-only"),
     ("tmpfs", "tmpfs"),
     ("cap_add", "cap-add"),
     ("cap_drop", "cap-drop"),
     ("dns", "dns"),
     ("dns_search", "dns-search"),
     ("dns_opt", "dns-option"),
-    ("security_opt", "security-opt"),
-    ("shm_size", "shm-size"),
     ("stop_signal", "stop-signal"),
-    ("ipc", "ipc"),
+    ("group_add", "group-add"),
 ];
 
-fn option(key: &str, value: &str) -> Value {
-    json!({ "key": key, "value": value })
-}
+/// Keys of which agents support only some values. Any other value would fail at every launch.
+const LIMITED: [(&str, &str, &[&str]); 3] = [
+    ("ipc", "ipc", &["host", "private", "none", "shareable"]),
+    ("pid", "pid", &["host"]),
+    (
+        "security_opt",
+        "security-opt",
+        &[
+            "seccomp=unconfined",
+            "seccomp:unconfined",
+            "no-new-privileges",
+            "no-new-privileges=true",
+            "no-new-privileges:true",
+        ],
+    ),
+];
 
-/// The options that a service asks for.
-pub(super) fn options(f: &mut Fields) -> Vec<Value> {
-    let mut options = Vec::new();
+pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
     for (key, name) in OPTIONS {
-        match f.take(key) {
-            Some(Value::Bool(false)) | None => {}
-            Some(Value::Array(all)) => {
-                options.extend(all.iter().filter_map(scalar).map(|one| option(name, &one)));
+        for value in f.texts(key)?.iter().filter(|value| !value.is_empty()) {
+            service.parameter(name, value);
+        }
+    }
+    for (key, name, supported) in LIMITED {
+        for value in f.texts(key)?.iter().filter(|value| !value.is_empty()) {
+            match supported.contains(&value.as_str()) {
+                true => service.parameter(name, value),
+                false => f.note(key, &format!("{value} is not supported and is ignored")),
             }
-            Some(one) => options.extend(scalar(&one).map(|one| option(name, &one))),
         }
     }
-    for (host, address) in pairs(f.take("extra_hosts"), ":") {
-        options.push(option(
-            "add-host",
-            &format!("{host}:{}", address.unwrap_or_default()),
-        ));
+    if f.is_set("read_only")? {
+        service.parameter("read-only", "true");
     }
-    if let Some(Value::Object(limits)) = f.take("ulimits") {
-        for (name, limit) in limits {
-            let part = |key: &str| limit.get(key).and_then(scalar);
-            let both = part("soft").zip(part("hard"));
-            let value = both.map(|(soft, hard)| format!("{soft}:{hard}"));
-            let value = value.or_else(|| scalar(&limit)).unwrap_or_default();
-            options.push(option("ulimit", &format!("{name}={value}")));
+    if let Some(bytes) = f.bytes("shm_size")? {
+        service.parameter("shm-size", &bytes.to_string());
+    }
+    for (name, value) in f.pairs("sysctls")? {
+        service.parameter("sysctl", &format!("{name}={}", value.unwrap_or_default()));
+    }
+    hosts(f, service)?;
+    ulimits(f, service)?;
+    devices(f, service)
+}
+
+fn hosts(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
+    let entries = f.entries("extra_hosts", |text| {
+        let pair = text.split_once(['=', ':']);
+        pair.map_or((text, None), |(host, address)| (host, Some(address)))
+    })?;
+    let mut hosts = BTreeSet::new();
+    for (host, addresses) in entries {
+        let addresses = addresses
+            .as_array()
+            .map_or_else(|| vec![addresses.clone()], Clone::clone);
+        for address in addresses {
+            let text = f.text_of("extra_hosts", &address)?;
+            if text == "host-gateway" {
+                f.note(
+                    "extra_hosts",
+                    &format!("{host} is ignored; replace host-gateway with an address"),
+                );
+                continue;
+            }
+            let ip = text.trim_matches(['[', ']']).parse::<IpAddr>();
+            let ip = ip.map_err(|_| f.wrong("extra_hosts", &address, "an IP address"))?;
+            hosts.insert(format!("{host}:{ip}"));
         }
     }
-    options
-}
-
-/// `{NAME: VALUE}` or `[NAME=VALUE]`; a name may stand alone.
-pub(super) fn pairs(given: Option<Value>, between: &str) -> Vec<(String, Option<String>)> {
-    match given {
-        Some(Value::Object(map)) => {
-            let pairs = map.iter();
-            pairs
-                .map(|(key, value)| (key.clone(), scalar(value)))
-                .collect()
-        }
-        Some(Value::Array(list)) => {
-            let texts = list.iter().filter_map(scalar);
-            let pair = |text: String| match text.split_once(between) {
-                Some((key, value)) => (key.to_owned(), Some(value.to_owned())),
-                None => (text, None),
-            };
-            texts.map(pair).collect()
-        }
-        _ => Vec::new(),
+    for host in hosts {
+        service.parameter("add-host", &host);
     }
+    Ok(())
 }
 
-/// The names in a list, or the keys of a map.
-pub(super) fn names(given: Option<Value>) -> Vec<String> {
-    let names = pairs(given, ":").into_iter();
-    names.map(|(name, _)| name).collect()
-}
-
-/// A command as words; a text is taken apart as a shell does.
-pub(super) fn words(value: &Value, at: &str) -> Result<Vec<String>, String> {
-    match value {
-        Value::Array(words) => Ok(words.iter().filter_map(scalar).collect()),
-        other => {
-            let text = scalar(other).unwrap_or_default();
-            shlex::split(&text).ok_or_else(|| format!("{at}: a quote in {text:?} is not closed"))
-        }
-    }
-}
-
-/// Variables with their values; one without a value has that of the caller, if he has one.
-pub(super) fn environment(
-    given: Option<Value>,
-    variables: &BTreeMap<String, String>,
-) -> BTreeMap<String, String> {
-    let pairs = pairs(given, "=").into_iter();
-    let known = pairs.filter_map(|(name, value)| {
-        let value = value.or_else(|| variables.get(&name).cloned())?;
-        Some((name, value))
-    });
-    known.collect()
-}
-
-/// MiB of `64m`, `1g` or a number of bytes.
-#[expect(clippy::cast_precision_loss, reason = "no memory has 2^53 bytes")]
-pub(super) fn mib(value: &Value, at: &str) -> Result<f64, String> {
-    let text = scalar(value).unwrap_or_default();
-    let bytes = text.parse().ok().or_else(|| resources::bytes(&text));
-    let bytes = bytes.ok_or_else(|| format!("{at}: {text:?} is no size such as 512m"))?;
-    Ok((bytes as f64 / f64::from(1 << 20)).ceil())
-}
-
-/// Whole seconds of `1m30s`, at least one.
-pub(super) fn seconds(text: &str, at: &str) -> Result<u64, String> {
-    let time = roles::duration(text).map_err(|said| format!("{at}: {said}"))?;
-    Ok(time.as_secs() + u64::from(time.subsec_nanos() > 0))
-}
-
-/// `[ADDRESS:][HOST:]CONTAINER[/PROTOCOL]`, each number or a range of them, or the long form.
-pub(super) fn ports(
-    given: Option<Value>,
-    at: &str,
-    notes: &mut Vec<String>,
-) -> Result<Vec<Value>, String> {
-    let mut mappings = Vec::new();
-    let Some(Value::Array(ports)) = given else {
-        return Ok(mappings);
-    };
-    for port in ports {
-        let wrong = || format!("{at}: {port} is no port such as \"8080:80\"");
-        let (published, target, protocol) = if let Value::Object(long) = &port {
-            let part = |key: &str| long.get(key).and_then(scalar);
-            (
-                part("published"),
-                part("target").ok_or_else(wrong)?,
-                part("protocol"),
-            )
+fn ulimits(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
+    for (name, limit) in f.entries("ulimits", |name| (name, None))? {
+        let key = join("ulimits", &name);
+        let value = if limit.is_object() {
+            let mut both = f.child(&key, limit)?;
+            format!("{}:{}", both.required("soft")?, both.required("hard")?)
         } else {
-            let text = scalar(&port).ok_or_else(wrong)?;
-            let (numbers, protocol) = match text.split_once('/') {
-                Some((numbers, protocol)) => (numbers.to_owned(), Some(protocol.to_owned())),
-                None => (text, None),
-            };
-            let mut parts = numbers.rsplitn(3, ':');
-            let target = parts.next().unwrap_or_default().to_owned();
-            let published = parts.next().map(str::to_owned);
-            if let Some(address) = parts.next() {
-                notes.push(format!(
-                    "{at}: the address {address} is left out; ports are published on every address of \
-                     the agent"
-                ));
-            }
-            (published, target, protocol)
+            f.text_of(&key, &limit)?
         };
-        let inside = range(&target).ok_or_else(wrong)?;
-        let outside = match published.filter(|published| !published.is_empty()) {
-            Some(published) => Some(range(&published).ok_or_else(wrong)?),
-            None => None,
-        };
-        if outside
-            .as_ref()
-            .is_some_and(|outside| outside.len() != inside.len())
-        {
-            return Err(wrong());
-        }
-        for (i, inside) in inside.enumerate() {
-            let outside = outside.clone().and_then(|mut outside| outside.nth(i));
-            mappings.push(json!({
-                "containerPort": inside,
-                "hostPort": outside.unwrap_or(0),
-                "protocol": protocol.as_deref().unwrap_or("tcp"),
-            }));
-        }
+        service.parameter("ulimit", &format!("{name}={value}"));
     }
-    Ok(mappings)
+    Ok(())
 }
 
-fn range(text: &str) -> Option<std::ops::Range<u16>> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last): (u16, u16) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
-    (first > 0 && first <= last && last < u16::MAX).then(|| first..last + 1)
+fn devices(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
+    for device in f.list("devices") {
+        let (source, target, permissions) = if let Value::String(short) = &device {
+            let mut parts = short.splitn(3, ':').map(str::to_owned);
+            (parts.next().unwrap_or_default(), parts.next(), parts.next())
+        } else {
+            let mut long = f.child("devices", device)?;
+            (
+                long.required("source")?,
+                long.text("target")?,
+                long.text("permissions")?,
+            )
+        };
+        if !source.starts_with('/') {
+            f.note(
+                "devices",
+                &format!("{source} is ignored; use a path, or `gpus` for a GPU"),
+            );
+            continue;
+        }
+        let target = target.as_ref().unwrap_or(&source);
+        let permissions = permissions.as_deref().unwrap_or("rwm");
+        service.parameter("device", &format!("{source}:{target}:{permissions}"));
+    }
+    Ok(())
 }

@@ -1,112 +1,106 @@
-//! Variables in a compose file, as a shell writes them.
+//! Interpolation: `$NAME`, `${NAME}`, and `${NAME:-default}` with its relatives.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// Puts values in the place of variables, in every text.
-pub(super) fn fill(value: &mut Value, variables: &BTreeMap<String, String>) -> Result<(), String> {
+use super::fields::{Notes, join};
+
+pub(super) type Variables = BTreeMap<String, String>;
+
+/// Deeper defaults are rejected, so that a file cannot exhaust the stack.
+const NESTING_MAX: usize = 100;
+
+/// Interpolates every string in a value. Keys stay as they are.
+pub(super) fn fill(
+    value: &mut Value,
+    at: &str,
+    variables: &Variables,
+    notes: &Notes,
+) -> Result<(), String> {
     match value {
         Value::String(text) => {
-            if text.contains('$') {
-                *text = filled(text, variables)?;
-            }
+            *text = filled(text, variables, notes).map_err(|why| format!("{at}: {why}"))?;
             Ok(())
         }
-        Value::Array(all) => all.iter_mut().try_for_each(|value| fill(value, variables)),
+        Value::Array(all) => all
+            .iter_mut()
+            .try_for_each(|value| fill(value, at, variables, notes)),
         Value::Object(all) => all
-            .values_mut()
-            .try_for_each(|value| fill(value, variables)),
+            .iter_mut()
+            .try_for_each(|(key, value)| fill(value, &join(at, key), variables, notes)),
         Value::Null | Value::Bool(_) | Value::Number(_) => Ok(()),
     }
 }
 
-fn is_name(c: char) -> bool {
-    c.is_ascii_alphanumeric() || c == '_'
-}
-
-fn filled(text: &str, variables: &BTreeMap<String, String>) -> Result<String, String> {
+/// Interpolates one string.
+pub(super) fn filled(text: &str, variables: &Variables, notes: &Notes) -> Result<String, String> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('$') {
         out.push_str(before);
-        if let Some(after) = after.strip_prefix('$') {
-            out.push('$');
+        if let Some(after) = after.strip_prefix('{') {
+            let end = closing(after).ok_or("`${` is not closed; write `$$` for a dollar sign")?;
+            out.push_str(&braced(&after[..end], variables, notes)?);
+            rest = &after[end + 1..];
+        } else if let Some((name, after)) = split_name(after) {
+            out.push_str(value_of(name, variables, notes));
             rest = after;
-        } else if let Some(after) = after.strip_prefix('{') {
-            let end = closing(after)
-                .ok_or_else(|| format!("{text:?} opens `${{` and does not close it"))?;
-            let (inner, after) = after.split_at(end);
-            out.push_str(&braced(inner, variables)?);
-            rest = after.get(1..).unwrap_or_default();
         } else {
-            let end = after.find(|c| !is_name(c)).unwrap_or(after.len());
-            let (name, after) = after.split_at(end);
-            if name.is_empty() {
-                out.push('$');
-            }
-            out.push_str(variables.get(name).map_or("", String::as_str));
-            rest = after;
+            out.push('$');
+            rest = after.strip_prefix('$').unwrap_or(after);
         }
     }
     out.push_str(rest);
     Ok(out)
 }
 
-/// Where the brace closes that was opened before.
+/// The variable name at the start of a string, and the rest.
+fn split_name(text: &str) -> Option<(&str, &str)> {
+    let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        .then(|| text.split_at(end.unwrap_or(text.len())))
+}
+
+fn value_of<'a>(name: &str, variables: &'a Variables, notes: &Notes) -> &'a str {
+    if !variables.contains_key(name) {
+        notes.add(format!("the variable {name} is not set, so it is empty"));
+    }
+    variables.get(name).map_or("", String::as_str)
+}
+
+/// The position of the brace that closes `${`. If the braces do not balance, it is the last one.
 fn closing(text: &str) -> Option<usize> {
-    let mut depth = 0_usize;
+    let mut depth = 0;
     for (i, c) in text.char_indices() {
         match c {
+            '{' if depth == NESTING_MAX => return None,
             '{' => depth += 1,
             '}' if depth == 0 => return Some(i),
             '}' => depth -= 1,
             _ => {}
         }
     }
-    None
+    text.rfind('}')
 }
 
-fn braced(inner: &str, variables: &BTreeMap<String, String>) -> Result<String, String> {
-    let end = inner.find(|c| !is_name(c)).unwrap_or(inner.len());
-    let (name, how) = inner.split_at(end);
+fn braced(inner: &str, variables: &Variables, notes: &Notes) -> Result<String, String> {
+    let invalid = || format!("${{{inner}}} is not a valid variable; write `$$` for a dollar sign");
+    let (name, how) = split_name(inner).ok_or_else(invalid)?;
+    if how.is_empty() {
+        return Ok(value_of(name, variables, notes).to_owned());
+    }
     let value = variables.get(name);
     let (how, value) = match how.strip_prefix(':') {
         Some(how) => (how, value.filter(|value| !value.is_empty())),
         None => (how, value),
     };
-    let other = how.get(1..).unwrap_or_default();
+    let other = || filled(&how[1..], variables, notes);
     match (how.chars().next(), value) {
-        (Some('+'), Some(_)) | (Some('-'), None) => filled(other, variables),
+        (Some('+'), Some(_)) | (Some('-'), None) => other(),
         (Some('+'), None) => Ok(String::new()),
-        (Some('?'), None) => Err(format!("the variable {name} is not set: {other}")),
-        (None | Some('-' | '?'), value) => Ok(value.cloned().unwrap_or_default()),
-        (Some(_), _) => Err(format!("${{{inner}}} is no variable as compose knows them")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn variables_are_read_as_compose_does() {
-        let known = BTreeMap::from([
-            ("A".to_owned(), "1".to_owned()),
-            ("EMPTY".to_owned(), String::new()),
-        ]);
-        for (text, wanted) in [
-            ("$A-${A}b", "1-1b"),
-            ("$$A costs 5$", "$A costs 5$"),
-            ("${EMPTY-x}${EMPTY:-y}", "y"),
-            ("${NONE:-${A}2}", "12"),
-            ("${A:+set}${NONE+set}", "set"),
-            ("$NONE.", "."),
-        ] {
-            assert_eq!(filled(text, &known).unwrap(), wanted, "{text}");
-        }
-        for text in ["${A", "${A!}", "${NONE?must be}"] {
-            assert!(filled(text, &known).is_err(), "{text}");
-        }
+        (Some('?'), None) => Err(format!("the variable {name} needs a value: {}", other()?)),
+        (Some('-' | '?'), Some(value)) => Ok(value.clone()),
+        _ => Err(invalid()),
     }
 }

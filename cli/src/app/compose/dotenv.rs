@@ -1,0 +1,204 @@
+//! `.env` and `env_file` in the dialect of Docker Compose.
+//!
+//! The dotenv crates follow other dialects: they lack `${A:-x}`, `NAME: value` and unquoted spaces.
+
+use std::path::Path;
+
+use allotment_types::text;
+
+use super::Project;
+use super::fields::{Fields, Notes};
+use super::variables::{Variables, filled};
+
+/// The variables for interpolation: those of `.env`, overridden by the caller's environment.
+pub(super) fn project(
+    folder: &Path,
+    given: &Variables,
+    notes: &Notes,
+) -> Result<Variables, String> {
+    let (path, mut variables) = (folder.join(".env"), Variables::new());
+    // A directory of this name is usually a Python environment.
+    if path.is_file() {
+        read(&path, false, given, &mut variables, notes)?;
+    }
+    variables.extend(given.clone());
+    Ok(variables)
+}
+
+/// A service's environment: its `env_file`s in order, then `environment`.
+pub(super) fn service(f: &mut Fields<'_>, project: &Project<'_>) -> Result<Variables, String> {
+    let mut own = f.pairs("environment")?;
+    for (name, value) in &mut own {
+        if value.is_none() {
+            *value = project.variables.get(name).cloned();
+        }
+    }
+    let defined = own
+        .iter()
+        .filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+    let given: Variables = defined.chain(project.variables.clone()).collect();
+    let mut env = Variables::new();
+    for file in f.list("env_file") {
+        let (path, is_required, is_raw) = if file.is_object() {
+            let mut long = f.child("env_file", file)?;
+            let format = long.text("format")?;
+            if let Some(other) = format.as_deref().filter(|format| *format != "raw") {
+                return Err(long.wrong("format", &other.into(), "raw, or no format"));
+            }
+            let is_required = long.flag("required")?.unwrap_or(true);
+            (long.required("path")?, is_required, format.is_some())
+        } else {
+            (f.text_of("env_file", &file)?, true, false)
+        };
+        let path = project.folder.join(path);
+        if is_required || path.exists() {
+            read(&path, is_raw, &given, &mut env, f.notes)
+                .map_err(|why| format!("{}: {why}", f.at("env_file")))?;
+        }
+    }
+    for (name, value) in own {
+        match value {
+            Some(value) => env.insert(name, value),
+            None => env.remove(&name),
+        };
+    }
+    Ok(env)
+}
+
+/// Adds a file's variables to `env`. Values can refer to `given`, and otherwise to `env`.
+fn read(
+    path: &Path,
+    is_raw: bool,
+    given: &Variables,
+    env: &mut Variables,
+    notes: &Notes,
+) -> Result<(), String> {
+    let failed = |why: &dyn std::fmt::Display| format!("cannot read {}: {why}", path.display());
+    let bytes = std::fs::read(path).map_err(|error| failed(&error))?;
+    // Line ends inside quotes are part of the value, so UTF-8 is not normalized.
+    let text = match std::str::from_utf8(&bytes) {
+        Ok(text) if !text.contains('\0') => text.trim_start_matches('\u{feff}').into(),
+        _ => text::decode_with_comments(&bytes, "#").map_err(|error| failed(&error))?,
+    };
+    let mut known: Variables = env.clone().into_iter().chain(given.clone()).collect();
+    let mut rest = text.trim_start();
+    while !rest.is_empty() {
+        let start = text.len() - rest.len();
+        let entry = if rest.starts_with('#') {
+            take_line(&mut rest);
+            Ok(None)
+        } else if is_raw {
+            let line = take_line(&mut rest);
+            let pair = line.split_once('=');
+            Ok(Some(pair.map_or((line, None), |(name, value)| {
+                (name, Some(value.to_owned()))
+            })))
+        } else {
+            take_entry(&mut rest, &known, notes).map(Some)
+        };
+        let entry = entry.map_err(|why| {
+            let line = text[..start].matches('\n').count() + 1;
+            failed(&format!("line {line}: {why}"))
+        })?;
+        if let Some((name, value)) = entry
+            && let Some(value) = value.or_else(|| given.get(name).cloned())
+        {
+            if !given.contains_key(name) {
+                known.insert(name.to_owned(), value.clone());
+            }
+            env.insert(name.to_owned(), value);
+        }
+        rest = rest.trim_start();
+    }
+    Ok(())
+}
+
+fn take_line<'a>(rest: &mut &'a str) -> &'a str {
+    let (line, after) = rest.split_once('\n').unwrap_or((rest, ""));
+    *rest = after;
+    line.strip_suffix('\r').unwrap_or(line)
+}
+
+/// Takes `NAME=VALUE`, `NAME: VALUE` or `NAME`. Errors do not quote the line, which may be a secret.
+fn take_entry<'a>(
+    rest: &mut &'a str,
+    known: &Variables,
+    notes: &Notes,
+) -> Result<(&'a str, Option<String>), String> {
+    let exported = rest
+        .strip_prefix("export")
+        .filter(|after| after.starts_with([' ', '\t']));
+    let entry = exported.unwrap_or(rest);
+    let (name, after) = entry.split_at(entry.find(['=', ':', '\n']).unwrap_or(entry.len()));
+    let name = name.trim();
+    if name.is_empty()
+        || !name
+            .chars()
+            .all(|c| c.is_alphanumeric() || "_.-[]".contains(c))
+    {
+        return Err("the variable's name is invalid; use letters, digits and `_.-`".to_owned());
+    }
+    let Some(value) = after.strip_prefix(['=', ':']) else {
+        *rest = after;
+        return Ok((name, None));
+    };
+    *rest = value.trim_start_matches(|c: char| c.is_whitespace() && c != '\n');
+    let value = if rest.starts_with('\'') {
+        take_quoted(rest, '\'')?
+    } else if rest.starts_with('"') {
+        filled(&unescaped(&take_quoted(rest, '"')?), known, notes)?
+    } else {
+        let line = take_line(rest);
+        let value = line.split_once(" #").map_or(line, |(value, _)| value);
+        filled(value.trim_end(), known, notes)?
+    };
+    Ok((name, Some(value)))
+}
+
+/// Takes a quoted string, which may have several lines. Only escaped quotes are resolved.
+fn take_quoted(rest: &mut &str, quote: char) -> Result<String, String> {
+    let (mut value, mut chars) = (String::new(), rest[1..].chars());
+    while let Some(c) = chars.next() {
+        if c == quote {
+            *rest = chars.as_str();
+            return Ok(value);
+        }
+        let escaped = if c == '\\' { chars.next() } else { None };
+        if escaped != Some(quote) {
+            value.push(c);
+        }
+        value.extend(escaped);
+    }
+    Err(format!("the quote {quote} is not closed; close it"))
+}
+
+/// Resolves the escapes of a double-quoted value. `\$` becomes `$$` for the interpolation.
+fn unescaped(text: &str) -> String {
+    let (mut out, mut rest) = (String::new(), text);
+    while let Some((before, after)) = rest.split_once('\\') {
+        out.push_str(before);
+        let octal = after
+            .strip_prefix('0')
+            .and_then(|digits| u8::from_str_radix(digits.get(..3)?, 8).ok());
+        if let Some(code) = octal {
+            out.push(code.into());
+            rest = &after[4..];
+            continue;
+        }
+        let (meaning, len) = match after.chars().next() {
+            Some('a') => ("\x07", 1),
+            Some('b') => ("\x08", 1),
+            Some('f') => ("\x0c", 1),
+            Some('n') => ("\n", 1),
+            Some('r') => ("\r", 1),
+            Some('t') => ("\t", 1),
+            Some('v') => ("\x0b", 1),
+            Some('$') => ("$$", 1),
+            Some('\\' | '0') => ("\\", 1),
+            _ => ("\\", 0),
+        };
+        out.push_str(meaning);
+        rest = &after[len..];
+    }
+    out + rest
+}

@@ -1,0 +1,345 @@
+//! Volumes, secrets and configs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::fields::{Fields, Notes};
+use super::service::Service;
+use super::{Project, label};
+use crate::access::secret::VALUE_MAX;
+
+/// The size of a persistent volume, for which Compose has no key.
+const VOLUME_MIB: u64 = 1024;
+
+/// The keys that declare files, each with the directory in which a container finds them.
+const FILE_KINDS: [(&str, &str); 2] = [("secrets", "/run/secrets"), ("configs", "")];
+
+/// The top-level `volumes`, `secrets` and `configs`.
+pub(super) struct Storage {
+    volumes: BTreeMap<String, Volume>,
+    /// By kind and name.
+    files: BTreeMap<(&'static str, String), File>,
+}
+
+struct Volume {
+    /// Its name on an agent.
+    name: String,
+    is_external: bool,
+}
+
+/// A secret or a config.
+struct File {
+    /// Its path in the cluster's secret store.
+    path: String,
+    source: Source,
+}
+
+enum Source {
+    File(String),
+    Variable(String),
+    Text(String),
+    External,
+}
+
+/// A service's use of a named volume.
+#[derive(Debug)]
+pub(super) struct NamedMount {
+    volume: String,
+    target: String,
+    is_read_only: bool,
+}
+
+/// Whether something is managed outside the file, and its name there.
+fn identity(f: &mut Fields<'_>, key: &str, project: &str) -> Result<(bool, String), String> {
+    let is_external = f.is_set("external")?;
+    let name = f.text("name")?.unwrap_or_else(|| match is_external {
+        true => key.to_owned(),
+        false => format!("{project}_{key}"),
+    });
+    Ok((is_external, name))
+}
+
+impl Storage {
+    pub(super) fn declared(
+        top: &mut Fields<'_>,
+        group: &str,
+        project: &str,
+    ) -> Result<Self, String> {
+        let (mut volumes, mut files) = (BTreeMap::new(), BTreeMap::new());
+        for (key, mut f) in top.named("volumes")? {
+            f.allow("driver", &["local"]);
+            let (is_external, name) = identity(&mut f, &key, project)?;
+            volumes.insert(key, Volume { name, is_external });
+        }
+        for (kind, _) in FILE_KINDS {
+            for (key, mut f) in top.named(kind)? {
+                let (is_external, name) = identity(&mut f, &key, project)?;
+                let name = name
+                    .strip_prefix(&format!("{project}_"))
+                    .filter(|_| !is_external)
+                    .unwrap_or(&name);
+                let path = format!("{group}/{kind}/{name}");
+                let source = if is_external {
+                    f.note(
+                        "",
+                        &format!("is external; store it with `allot secret set {path}`"),
+                    );
+                    Source::External
+                } else if let Some(file) = f.text("file")? {
+                    Source::File(file)
+                } else if let Some(variable) = f.text("environment")? {
+                    Source::Variable(variable)
+                } else if let Some(text) = f.text("content")? {
+                    Source::Text(text)
+                } else {
+                    return Err(format!(
+                        "{} has no value; add `file` or `environment`",
+                        f.at("")
+                    ));
+                };
+                files.insert((kind, key), File { path, source });
+            }
+        }
+        Ok(Self { volumes, files })
+    }
+
+    /// Gives the services their named volumes.
+    ///
+    /// A volume of one service is a persistent volume, which brings an instance back to its data.
+    /// Apps cannot share those, so any other is a Docker named volume on the agent.
+    pub(super) fn attach_volumes(&self, services: &mut [Service], notes: &Notes) {
+        for (key, volume) in &self.volumes {
+            let uses =
+                |service: &&mut Service| service.named_mounts.iter().any(|m| m.volume == *key);
+            let users: Vec<&mut Service> = services.iter_mut().filter(uses).collect();
+            let is_on_agent = volume.is_external || users.len() > 1;
+            let hosts: BTreeSet<_> = users.iter().map(|user| &user.host).collect();
+            if is_on_agent && (hosts.len() > 1 || hosts.contains(&None)) {
+                notes.add(format!(
+                    "volumes.{key} is a separate directory on each agent; to share and keep its \
+                     data, give its services the same `node.hostname == NAME` in \
+                     deploy.placement.constraints"
+                ));
+            } else if !is_on_agent && !users.is_empty() {
+                notes.add(format!(
+                    "volumes.{key} becomes a persistent volume of {VOLUME_MIB} MiB for each instance"
+                ));
+            }
+            for user in users {
+                let mounts: Vec<_> = user
+                    .named_mounts
+                    .extract_if(.., |m| m.volume == *key)
+                    .collect();
+                let folder = label(key);
+                if !is_on_agent {
+                    let persistent = json!({ "size": VOLUME_MIB });
+                    user.volumes.push(
+                        json!({ "containerPath": folder, "mode": "RW", "persistent": persistent }),
+                    );
+                }
+                for NamedMount {
+                    target,
+                    is_read_only,
+                    ..
+                } in mounts
+                {
+                    if is_on_agent {
+                        let mode = if is_read_only { ":ro" } else { "" };
+                        user.parameter("volume", &format!("{}:{target}{mode}", volume.name));
+                    } else {
+                        user.volumes
+                            .push(host_volume(&folder, &target, is_read_only));
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(super) fn read(
+    f: &mut Fields<'_>,
+    project: &Project<'_>,
+    service: &mut Service,
+) -> Result<(), String> {
+    for given in f.list("volumes") {
+        let long = match &given {
+            Value::String(short) => long_form(short)
+                .ok_or_else(|| f.wrong("volumes", &given, "[SOURCE:]TARGET[:MODE]"))?,
+            _ => given,
+        };
+        mount(f.child("volumes", long)?, project, service)?;
+    }
+    for (kind, folder) in FILE_KINDS {
+        for given in f.list(kind) {
+            let long = if given.is_object() {
+                given
+            } else {
+                json!({ "source": given })
+            };
+            let mut long = f.child(kind, long)?;
+            let name = long.required("source")?;
+            let target = long.text("target")?.unwrap_or_else(|| name.clone());
+            let target = if target.starts_with('/') {
+                target
+            } else {
+                format!("{folder}/{target}")
+            };
+            let Some(file) = project.storage.files.get(&(kind, name.clone())) else {
+                return Err(f.wrong(
+                    kind,
+                    &name.into(),
+                    &format!("a name from the top-level `{kind}`"),
+                ));
+            };
+            let value = file
+                .source
+                .value(project)
+                .map_err(|why| format!("{kind}.{name}: {why}"))?;
+            service
+                .secrets
+                .extend(value.map(|value| (file.path.clone(), value)));
+            let secret = format!("{kind}.{name}");
+            service
+                .volumes
+                .push(json!({ "containerPath": target, "secret": secret }));
+            service.app["secrets"][secret] = json!({ "source": file.path });
+        }
+    }
+    Ok(())
+}
+
+impl Source {
+    fn value(&self, project: &Project<'_>) -> Result<Option<Vec<u8>>, String> {
+        let value = match self {
+            Self::External => return Ok(None),
+            Self::Text(text) => text.clone().into_bytes(),
+            Self::Variable(name) => {
+                let value = project.variables.get(name).cloned();
+                value
+                    .ok_or_else(|| format!("the variable {name} is not set; set it"))?
+                    .into_bytes()
+            }
+            Self::File(path) => {
+                let path = host_path(path, project)?;
+                std::fs::read(&path)
+                    .map_err(|error| format!("cannot read {}: {error}", path.display()))?
+            }
+        };
+        if value.is_empty() || value.len() > VALUE_MAX {
+            let len = value.len();
+            return Err(format!(
+                "it has {len} bytes, and a secret has 1 to {VALUE_MAX}; use a volume instead"
+            ));
+        }
+        Ok(Some(value))
+    }
+}
+
+/// The long form of `[SOURCE:]TARGET[:MODE]`.
+fn long_form(short: &str) -> Option<Value> {
+    let (source, target, modes) = match short.split(':').collect::<Vec<_>>()[..] {
+        [target] => return Some(json!({ "type": "volume", "target": target })),
+        [source, target] => (source, target, ""),
+        [source, target, modes] => (source, target, modes),
+        _ => return None,
+    };
+    let kind = if source.starts_with(['.', '/', '~']) {
+        "bind"
+    } else {
+        "volume"
+    };
+    let mut long = json!({ "type": kind, "source": source, "target": target });
+    for mode in modes.split(',') {
+        match mode {
+            // The last three matter only on macOS.
+            "" | "rw" | "cached" | "delegated" | "consistent" => {}
+            "ro" => long["read_only"] = json!(true),
+            "nocopy" => long["volume"]["nocopy"] = json!(true),
+            "z" | "Z" => long["bind"]["selinux"] = json!(mode),
+            _ => long["bind"]["propagation"] = json!(mode),
+        }
+    }
+    (!source.is_empty()).then_some(long)
+}
+
+fn mount(mut f: Fields<'_>, project: &Project<'_>, service: &mut Service) -> Result<(), String> {
+    let target = f.required("target")?.trim_end_matches('/').to_owned();
+    let is_read_only = f.is_set("read_only")?;
+    f.inner("bind")?.allow("create_host_path", &["true"]);
+    f.inner("volume")?.allow("nocopy", &["false"]);
+    match (f.required("type")?.as_str(), f.text("source")?) {
+        ("bind", Some(source)) => {
+            let path = host_path(&source, project)?;
+            service
+                .volumes
+                .push(host_volume(&path.to_string_lossy(), &target, is_read_only));
+        }
+        ("volume", Some(volume)) if project.storage.volumes.contains_key(&volume) => {
+            service.named_mounts.push(NamedMount {
+                volume,
+                target,
+                is_read_only,
+            });
+        }
+        ("volume", Some(other)) => {
+            return Err(f.wrong(
+                "source",
+                &other.into(),
+                "a path or a name from the top-level `volumes`",
+            ));
+        }
+        ("volume", None) => f.note(
+            "",
+            &format!("{target} is anonymous and is not mounted; give it a name"),
+        ),
+        ("tmpfs", None) => {
+            let size = f
+                .inner("tmpfs")?
+                .bytes("size")?
+                .map(|size| format!("size={size}"));
+            let options: Vec<String> = size
+                .into_iter()
+                .chain(is_read_only.then(|| "ro".to_owned()))
+                .collect();
+            let value = format!("{target}:{}", options.join(","));
+            service.parameter("tmpfs", value.trim_end_matches(':'));
+        }
+        (other, _) => {
+            return Err(f.wrong(
+                "type",
+                &other.into(),
+                "volume, tmpfs, or bind with a source",
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn host_volume(source: &str, target: &str, is_read_only: bool) -> Value {
+    let mode = if is_read_only { "RO" } else { "RW" };
+    json!({ "containerPath": target, "hostPath": source, "mode": mode })
+}
+
+/// An absolute path without `~`, `.` and `..`.
+fn host_path(given: &str, project: &Project<'_>) -> Result<PathBuf, String> {
+    let path = match given.strip_prefix('~') {
+        Some(rest) => {
+            let home = project.variables.get("HOME");
+            let home =
+                home.ok_or_else(|| format!("{given} needs HOME; set it or write the full path"))?;
+            PathBuf::from(format!("{home}/{rest}"))
+        }
+        None => project.folder.join(given),
+    };
+    let mut clean = PathBuf::new();
+    for part in path.components() {
+        if part == Component::ParentDir {
+            clean.pop();
+        } else {
+            clean.push(part);
+        }
+    }
+    Ok(clean)
+}

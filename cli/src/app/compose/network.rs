@@ -1,0 +1,206 @@
+//! Networks and published ports.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use serde_json::{Value, json};
+
+use super::Project;
+use super::fields::Fields;
+use super::service::Service;
+
+/// One published port.
+#[derive(Debug, PartialEq, Eq)]
+struct Port {
+    /// `None`: every address of the agent.
+    address: Option<IpAddr>,
+    /// 0: any.
+    published: u16,
+    target: u16,
+    protocol: String,
+}
+
+/// The top-level `networks`, and whether each is internal.
+pub(super) fn declared(
+    top: &mut Fields<'_>,
+    project: &str,
+) -> Result<BTreeMap<String, bool>, String> {
+    let mut networks = BTreeMap::from([("default".to_owned(), false)]);
+    for (name, mut f) in top.named("networks")? {
+        f.allow("name", &[&format!("{project}_{name}")]);
+        f.allow("driver", &["bridge"]);
+        if name != "default" {
+            f.note(
+                "",
+                "is not created; its services share the agent's bridge with other apps",
+            );
+        }
+        let is_internal = f.is_set("internal")?;
+        if is_internal {
+            f.note(
+                "internal",
+                "is not enforced; its services can make outgoing connections",
+            );
+        }
+        networks.insert(name, is_internal);
+    }
+    Ok(networks)
+}
+
+pub(super) fn read(
+    f: &mut Fields<'_>,
+    project: &Project<'_>,
+    service: &mut Service,
+) -> Result<(), String> {
+    let mut joined: Vec<String> = f.named("networks")?.into_keys().collect();
+    if joined.is_empty() {
+        joined.push("default".to_owned());
+    }
+    let mut is_internal = true;
+    for name in joined {
+        let declared = project.networks.get(&name);
+        is_internal &= declared.ok_or_else(|| {
+            f.wrong(
+                "networks",
+                &name.into(),
+                "a network from the top-level `networks`",
+            )
+        })?;
+    }
+    let mut ports = ports(f)?;
+    let mode = f.text("network_mode")?;
+    let (network, unpublished) = match mode.as_deref() {
+        Some("host") => (
+            json!({ "mode": "host" }),
+            Some("it uses the host's network"),
+        ),
+        Some("none") => (
+            json!({ "mode": "container", "name": "none" }),
+            Some("it has no network"),
+        ),
+        other => {
+            if let Some(other) = other.filter(|other| !matches!(*other, "bridge" | "default")) {
+                f.note(
+                    "network_mode",
+                    &format!("{other} is not supported; the app uses the bridge"),
+                );
+            }
+            let is_internal = is_internal && other.is_none();
+            (
+                json!({ "mode": "container/bridge" }),
+                is_internal.then_some("all its networks are internal"),
+            )
+        }
+    };
+    if let Some(why) = unpublished.filter(|_| !ports.is_empty()) {
+        f.note("ports", &format!("is ignored as in Docker, because {why}"));
+        ports.clear();
+    }
+    let mut mappings = Vec::new();
+    for Port {
+        address,
+        published,
+        target,
+        protocol,
+    } in ports
+    {
+        if let Some(address) = address {
+            if address.is_ipv6() {
+                f.note(
+                    "ports",
+                    &format!("does not publish {target} on {address}; use an IPv4 address"),
+                );
+                continue;
+            }
+            let published = if published == 0 {
+                String::new()
+            } else {
+                published.to_string()
+            };
+            service.parameter(
+                "publish",
+                &format!("{address}:{published}:{target}/{protocol}"),
+            );
+        }
+        mappings
+            .push(json!({ "containerPort": target, "hostPort": published, "protocol": protocol }));
+    }
+    if network["mode"] == "container/bridge" {
+        service.app["container"]["portMappings"] = mappings.into();
+    }
+    service.app["networks"] = json!([network]);
+    Ok(())
+}
+
+/// `[ADDRESS:][HOST:]CONTAINER[/PROTOCOL]` with numbers or ranges, or the long form.
+fn ports(f: &mut Fields<'_>) -> Result<Vec<Port>, String> {
+    let mut ports = Vec::new();
+    for given in f.list("ports") {
+        let wrong = || f.wrong("ports", &given, "a port such as \"8080:80\"");
+        let [address, published, target, protocol] = parts(f, &given)?;
+        let address = match address.trim_matches(['[', ']']) {
+            "" | "0.0.0.0" => None,
+            address => Some(address.parse().map_err(|_| wrong())?),
+        };
+        let targets = range(&target)
+            .filter(|targets| *targets.start() > 0)
+            .ok_or_else(wrong)?;
+        let mut hosts = match published.as_str() {
+            "" => 0..=0,
+            published => range(published).ok_or_else(wrong)?,
+        };
+        if targets.len() == 1 && hosts.len() > 1 {
+            f.note(
+                "ports",
+                &format!("uses only the first host port of {published}"),
+            );
+        } else if !published.is_empty() && targets.len() != hosts.len() {
+            return Err(wrong());
+        }
+        let protocol = match protocol.to_ascii_lowercase().as_str() {
+            "" | "tcp" => "tcp",
+            "udp" => "udp",
+            _ => return Err(f.wrong("ports", &given, "the protocol tcp or udp")),
+        };
+        for target in targets {
+            let port = Port {
+                address,
+                published: hosts.next().unwrap_or(0),
+                target,
+                protocol: protocol.to_owned(),
+            };
+            if !ports.contains(&port) {
+                ports.push(port);
+            }
+        }
+    }
+    Ok(ports)
+}
+
+/// Address, host port, container port and protocol. Missing parts are empty.
+fn parts(f: &Fields<'_>, port: &Value) -> Result<[String; 4], String> {
+    if port.is_object() {
+        let mut long = f.child("ports", port.clone())?;
+        // The two differ only in a swarm.
+        long.allow("mode", &["host", "ingress"]);
+        let mut part = |key| long.text(key).map(Option::unwrap_or_default);
+        return Ok([
+            part("host_ip")?,
+            part("published")?,
+            part("target")?,
+            part("protocol")?,
+        ]);
+    }
+    let text = f.text_of("ports", port)?;
+    let (numbers, protocol) = text.split_once('/').unwrap_or((&text, ""));
+    let mut parts = numbers.rsplitn(3, ':');
+    let [target, published, address] = [(); 3].map(|()| parts.next().unwrap_or_default());
+    Ok([address, published, target, protocol].map(str::to_owned))
+}
+
+fn range(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let range = first.parse().ok()?..=last.parse().ok()?;
+    (!range.is_empty()).then_some(range)
+}

@@ -1,0 +1,108 @@
+//! `allot app import`: creates or updates the group of a Compose file, and stores its secrets.
+
+use allotment_services::core::id::resolve;
+use anyhow::Context as _;
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::api::{Api, group_path};
+use super::compose::{self, Imported};
+use super::{Change, bytes_of, done};
+use crate::access::secret;
+use crate::context::Context;
+use crate::exit::Failure;
+use crate::output::{self, Format};
+
+/// Converts a file and prints the notes.
+pub(super) fn read(file: &str, name: Option<&str>) -> anyhow::Result<Imported> {
+    let bytes = bytes_of(file)?;
+    let here = std::env::current_dir().context("cannot read the current directory")?;
+    let path = here.join(if file == "-" { "stdin" } else { file });
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let around = compose::Around {
+        folder: path.parent().unwrap_or(&here),
+        variables: variables.collect(),
+        name,
+    };
+    let imported = compose::import(&bytes, &around).map_err(|why| rejected(file, &why))?;
+    for note in &imported.notes {
+        output::note(note);
+    }
+    Ok(imported)
+}
+
+fn rejected(file: &str, why: &str) -> Failure {
+    Failure::Usage(format!("{file} cannot be imported: {why}"))
+}
+
+/// Prints the group. This needs no cluster.
+pub(super) fn print(ctx: &Context, imported: &Imported) -> anyhow::Result<()> {
+    for path in imported.secrets.keys() {
+        output::note(&format!(
+            "--print stores no secrets; run `allot secret set {path}`"
+        ));
+    }
+    let format = match ctx.output {
+        Format::Table => Format::Json,
+        format => format,
+    };
+    output::one(format, &imported.group, &[])
+}
+
+/// Creates the group or replaces the definitions of its apps.
+pub(super) async fn apply(
+    ctx: &Context,
+    api: &Api,
+    file: &str,
+    imported: Imported,
+    change: Change,
+) -> anyhow::Result<()> {
+    let Imported { group, secrets, .. } = imported;
+    compose::check_len(&group).map_err(|why| rejected(file, &why))?;
+    let id = group["id"].as_str().unwrap_or_default().to_owned();
+    let (method, target, body, what) = match api.find(&group_path(&id, false)?).await? {
+        None => (Method::POST, "/v2/groups?", group, "added"),
+        // A PUT of the group would delete the apps that the file lacks, with their data.
+        Some(present) => {
+            let apps = updates(&id, &group, &present);
+            (
+                Method::PUT,
+                "/v2/apps?partialUpdate=false&",
+                apps,
+                "updated",
+            )
+        }
+    };
+    let target = format!("{target}force={}", change.force);
+    if !secrets.is_empty() {
+        // An invalid file must not overwrite the secrets of running apps.
+        let dry_run = format!("{target}&dryRun=true");
+        api.ask(method.clone(), &dry_run, Some(body.clone()))
+            .await?;
+    }
+    for (path, value) in secrets {
+        let path = secret::set(ctx, path, value).await?;
+        output::note(&format!("secret {path} is set"));
+    }
+    let reply = api.ask(method, &target, Some(body)).await?;
+    let what = format!("group {id} is {what}");
+    done(ctx, api, &what, &reply, change.wait).await
+}
+
+/// The group's apps with absolute ids. Notes the `present` apps that the file lacks.
+fn updates(id: &str, group: &Value, present: &Value) -> Value {
+    let mut apps = group["apps"].as_array().cloned().unwrap_or_default();
+    for app in &mut apps {
+        app["id"] = json!(resolve(id, app["id"].as_str().unwrap_or_default()));
+    }
+    let present = present["apps"].as_array().into_iter().flatten();
+    for other in present.filter_map(|app| app["id"].as_str()) {
+        if !apps.iter().any(|app| app["id"] == other) {
+            output::note(&format!(
+                "{other} is not in the file and is left unchanged; delete it with `allot app rm {other}`"
+            ));
+        }
+    }
+    apps.into()
+}
