@@ -5,8 +5,12 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
+
+pub use allotment_images::capabilities::Capabilities;
+pub(crate) use allotment_images::capabilities::capability_names;
 
 /// One isolator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -323,6 +327,14 @@ pub struct IsolatorSettings {
     /// `linux/capabilities`: what a task that asks for nothing starts with when it runs as root
     /// (Mesos' `--effective_capabilities`).
     pub effective_capabilities: Capabilities,
+    /// `linux/nnp`: let set-user-id programs and file capabilities work in images.
+    pub allow_privilege_escalation: bool,
+    /// `namespaces/pid`: let containers share the host's PID namespace.
+    pub allow_host_pid: bool,
+    /// `linux/devices`: device files, or directories of them, that tasks can request.
+    pub allowed_devices: Vec<PathBuf>,
+    /// `linux/devices`: directories with the CDI specifications of the host's GPUs. Later ones win.
+    pub cdi_spec_dirs: Vec<PathBuf>,
     /// `filesystem/linux`: give every container a `/tmp` of its own, which lies in its sandbox.
     pub own_tmp: bool,
     /// `disk/du`: how often the sandbox of a running task is measured (Mesos: 15 s).
@@ -338,128 +350,14 @@ impl Default for IsolatorSettings {
             host_path_volumes: Vec::new(),
             bounding_capabilities: Capabilities::DEFAULT,
             effective_capabilities: Capabilities::DEFAULT,
+            allow_privilege_escalation: false,
+            allow_host_pid: false,
+            allowed_devices: Vec::new(),
+            cdi_spec_dirs: ["/etc/cdi", "/var/run/cdi"].map(PathBuf::from).to_vec(),
             own_tmp: false,
             disk_watch_interval: Duration::from_secs(15),
             enforce_disk_quota: true,
         }
-    }
-}
-
-/// The capabilities of Linux by their numbers.
-const CAPABILITIES: [&str; 41] = [
-    "CHOWN",
-    "DAC_OVERRIDE",
-    "DAC_READ_SEARCH",
-    "FOWNER",
-    "FSETID",
-    "KILL",
-    "SETGID",
-    "SETUID",
-    "SETPCAP",
-    "LINUX_IMMUTABLE",
-    "NET_BIND_SERVICE",
-    "NET_BROADCAST",
-    "NET_ADMIN",
-    "NET_RAW",
-    "IPC_LOCK",
-    "IPC_OWNER",
-    "SYS_MODULE",
-    "SYS_RAWIO",
-    "SYS_CHROOT",
-    "SYS_PTRACE",
-    "SYS_PACCT",
-    "SYS_ADMIN",
-    "SYS_BOOT",
-    "SYS_NICE",
-    "SYS_RESOURCE",
-    "SYS_TIME",
-    "SYS_TTY_CONFIG",
-    "MKNOD",
-    "LEASE",
-    "AUDIT_WRITE",
-    "AUDIT_CONTROL",
-    "SETFCAP",
-    "MAC_OVERRIDE",
-    "MAC_ADMIN",
-    "SYSLOG",
-    "WAKE_ALARM",
-    "BLOCK_SUSPEND",
-    "AUDIT_READ",
-    "PERFMON",
-    "BPF",
-    "CHECKPOINT_RESTORE",
-];
-
-/// A set of Linux capabilities.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Capabilities(u64);
-
-impl Capabilities {
-    /// What programs in containers need: to change owners and users, to bind low ports, to
-    /// signal, to chroot. Docker's default without raw sockets and device nodes.
-    pub const DEFAULT: Self = Self(
-        1 | 1 << 1
-            | 1 << 3
-            | 1 << 4
-            | 1 << 5
-            | 1 << 6
-            | 1 << 7
-            | 1 << 8
-            | 1 << 10
-            | 1 << 18
-            | 1 << 29
-            | 1 << 31,
-    );
-
-    /// One bit for each, by Linux' numbers.
-    pub const fn bits(self) -> u64 {
-        self.0
-    }
-}
-
-/// Why a text names no capabilities.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "capability {0:?} is unknown; write `default`, `all`, `none` or names such as NET_RAW,MKNOD"
-)]
-pub struct CapabilitiesError(String);
-
-impl FromStr for Capabilities {
-    type Err = CapabilitiesError;
-
-    /// Reads `default`, `all`, `none` or a list of names, `default,NET_RAW` among them.
-    fn from_str(text: &str) -> Result<Self, CapabilitiesError> {
-        let mut bits = 0;
-        for word in text.split(',').map(str::trim) {
-            let upper = word.to_ascii_uppercase();
-            let name = upper.strip_prefix("CAP_").unwrap_or(&upper);
-            bits |= match name {
-                "DEFAULT" => Self::DEFAULT.0,
-                "ALL" => (1 << CAPABILITIES.len()) - 1,
-                "NONE" => 0,
-                _ => CAPABILITIES
-                    .iter()
-                    .position(|known| *known == name)
-                    .map(|number| 1 << number)
-                    .ok_or_else(|| CapabilitiesError(word.to_owned()))?,
-            };
-        }
-        Ok(Self(bits))
-    }
-}
-
-/// The names in a set, for people.
-pub(crate) fn capability_names(bits: u64) -> String {
-    let names: Vec<&str> = CAPABILITIES
-        .iter()
-        .enumerate()
-        .filter(|(number, _)| bits & (1 << number) != 0)
-        .map(|(_, name)| *name)
-        .collect();
-    if names.is_empty() {
-        "none".to_owned()
-    } else {
-        names.join(", ")
     }
 }
 

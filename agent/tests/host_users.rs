@@ -4,6 +4,10 @@
 
 #[path = "support/apart.rs"]
 mod apart;
+#[path = "host_users/devices.rs"]
+mod devices;
+#[path = "host_users/docker.rs"]
+mod docker;
 mod support;
 
 use std::fs::{self, Permissions};
@@ -444,6 +448,26 @@ async fn an_old_work_directory_becomes_private_while_its_tasks_run() {
     fs::write(sandbox.join("go"), "").unwrap();
     assert_eq!(c.master.end("old").await.state(), TaskState::TaskFinished);
     assert_eq!(fs::read_to_string(sandbox.join("stdout")).unwrap(), "x\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_whose_output_was_not_written_does_not_succeed() {
+    if !root() {
+        return;
+    }
+    let mut c = cluster(Mode::Isolated).await;
+    // The limit makes the init's writes fail, as a full disk does.
+    let line = "while [ ! -e go ]; do sleep 0.01; done; seq 10000";
+    c.master.launch(vec![shell("t", line)]).await;
+    let running = c.master.running("t").await.container_status.unwrap();
+    let mut limit = std::process::Command::new("prlimit");
+    limit.arg(format!("--pid={}", running.executor_pid.unwrap()));
+    assert!(limit.arg("--fsize=20000").status().unwrap().success());
+    fs::write(c.sandbox("t").join("go"), "").unwrap();
+    let end = c.master.end("t").await;
+    assert_eq!(end.state(), TaskState::TaskFailed, "{end:?}");
+    assert!(end.message().contains("could not be written"), "{end:?}");
+    c.agent.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use allotment_agent::Isolation;
 use allotment_proto::convert::resources_to_wire;
-use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
+use allotment_proto::mesos::{self, TaskState};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use support::{
-    Cluster, Master, Mode, cgroups_of, config, launcher, marked_processes, program, root, shell,
-    until,
+    Cluster, Master, Mode, cgroups_of, config, contained, launcher, marked_processes, program,
+    root, shell, until,
 };
 
 /// Fills as many MiB of memory as it is told.
@@ -746,5 +746,36 @@ async fn without_rights_the_agent_says_so_and_runs_what_it_can() {
         .kill("daemon", Some(Duration::from_millis(50)))
         .await;
     assert_eq!(c.master.end("daemon").await.state(), TaskState::TaskKilled);
+    c.agent.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limits_of_an_image_are_at_the_top_of_its_cgroup_mount() {
+    if !root() {
+        return;
+    }
+    let mut image = allotment_images::made::Builder::default();
+    let busybox = std::path::Path::new("/bin/busybox");
+    image.program(busybox, "/bin/sh").unwrap();
+    let image = image.finish(&allotment_images::Process::default()).unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let name = format!("{}/limits", listener.local_addr().unwrap());
+    tokio::spawn(image.serve(listener));
+    let container = mesos::ContainerInfo {
+        docker: Some(mesos::container_info::DockerInfo {
+            image: name,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let line = "cd /sys/fs/cgroup; file=memory.max; [ -e $file ] || file=memory/memory.limit_in_bytes; \
+                read limit < $file; echo $limit; echo 1000000000 > $file || echo read-only; \
+                while IFS=: read a b path; do [ $path = / ] || echo $path; done < /proc/self/cgroup";
+    let mut c = Cluster::start(Mode::Isolated).await;
+    let task = contained(shell("t", line), container);
+    c.master.launch(vec![task]).await;
+    let end = c.master.end("t").await;
+    assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
+    assert_eq!(c.stdout("t"), "67108864\nread-only\n");
     c.agent.stop().await;
 }

@@ -421,3 +421,28 @@ async fn killed_over_and_over_an_agent_tells_one_true_end_of_every_task() {
             .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reopening_stdout_loses_no_output_with_or_without_an_agent() {
+    let line = "seq 1000; while [ ! -e go ]; do sleep 0.01; done; echo done >/dev/stdout; \
+                echo a >&2; echo b >/dev/stderr; while [ ! -e end ]; do sleep 0.01; done; \
+                echo last >/proc/self/fd/1";
+    let numbers: String = (1..=1000).map(|n| format!("{n}\n")).collect();
+    for mode in modes() {
+        let mut c = Apart::start(mode).await;
+        c.master.launch(vec![shell("t", line)]).await;
+        c.master.running("t").await;
+        c.dies();
+        let sandbox = c.sandbox("t");
+        let read = |name| fs::read_to_string(sandbox.join(name)).expect("a log");
+        fs::write(sandbox.join("go"), "").expect("go");
+        until("it is copied without an agent", || {
+            read("stderr") == "a\nb\n"
+        })
+        .await;
+        c.returns().await;
+        fs::write(sandbox.join("end"), "").expect("end");
+        assert_eq!(c.master.end("t").await.state(), TaskState::TaskFinished);
+        assert_eq!(read("stdout"), format!("{numbers}done\nlast\n"), "{mode:?}");
+    }
+}

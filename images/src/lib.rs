@@ -9,11 +9,13 @@
 //! - [`made`]: an image of what is on this machine, for trying things out.
 //! - [`tags`]: what a tag means now.
 //! - [`process`]: what an image says of the program that runs in it.
+//! - [`run_options`]: the options of `docker run`; [`capabilities`]: their names.
 //! - [`remove`]: deleting folders whatever their permissions.
 //!
 //! Bytes come through a function that the agent gives ([`web::Web`]), so that proxies and
 //! authorities are the same for everything that it fetches.
 
+pub mod capabilities;
 mod clock;
 pub mod errors;
 pub mod layer;
@@ -26,6 +28,7 @@ pub mod process;
 pub mod pull;
 pub mod registry;
 pub mod remove;
+pub mod run_options;
 pub mod store;
 pub mod tags;
 pub mod unpacker;

@@ -86,6 +86,11 @@ impl DockerConfig {
         }
     }
 
+    /// Whether the file itself has credentials for a registry.
+    pub fn has_login_for(&self, registry: &str) -> bool {
+        find(&self.auths, registry).and_then(Entry::login).is_some()
+    }
+
     /// A hash of the credentials that it contains.
     pub(crate) fn fingerprint(&self) -> String {
         let entries = self.auths.iter().map(|(registry, entry)| {

@@ -128,10 +128,7 @@ pub struct Identity {
 /// # Errors
 /// A name that the image does not know.
 pub fn identity(user: &str, passwd: &str, group: &str) -> Result<Identity, String> {
-    let (user, wanted_group) = match user.split_once(':') {
-        Some((user, group)) => (user, Some(group)),
-        None => (user, None),
-    };
+    let (user, wanted_group) = user.split_once(':').unwrap_or((user, ""));
     let user = if user.is_empty() { "0" } else { user };
     let number: Option<u32> = user.parse().ok();
     let rows = |text: &'_ str| -> Vec<Vec<String>> {
@@ -152,13 +149,8 @@ pub fn identity(user: &str, passwd: &str, group: &str) -> Result<Identity, Strin
     let groups = rows(group);
     let home = field(5).filter(|home| !home.is_empty()).unwrap_or("/");
     let gid_of = |row: &Vec<String>| row.get(2).and_then(|gid| gid.parse::<u32>().ok());
-    if let Some(wanted) = wanted_group {
-        let found = groups
-            .iter()
-            .find(|row| row.first().is_some_and(|name| name == wanted));
-        let gid = found.and_then(gid_of).or_else(|| wanted.parse().ok());
-        let gid =
-            gid.ok_or_else(|| format!("the image has no group {wanted:?} in its /etc/group"))?;
+    if !wanted_group.is_empty() {
+        let gid = group_id(wanted_group, group)?;
         return Ok(Identity {
             uid,
             gid,
@@ -177,6 +169,20 @@ pub fn identity(user: &str, passwd: &str, group: &str) -> Result<Identity, Strin
         groups: groups.iter().filter(is_member).filter_map(gid_of).collect(),
         home: home.to_owned(),
     })
+}
+
+/// Finds a group's name or number in the image's own `/etc/group`.
+///
+/// # Errors
+/// A name that the image does not know.
+pub fn group_id(wanted: &str, group: &str) -> Result<u32, String> {
+    let named = group.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        (fields.next()? == wanted).then(|| fields.nth(1)?.parse().ok())?
+    });
+    named
+        .or_else(|| wanted.parse().ok())
+        .ok_or_else(|| format!("the image has no group {wanted:?} in its /etc/group"))
 }
 
 #[cfg(test)]

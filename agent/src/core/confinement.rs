@@ -4,19 +4,17 @@
 //! Read from `TaskInfo` once and checked; what this agent does not know is refused, never left
 //! out. Whether the agent's isolators can give it is seen where the container is made.
 
+use allotment_images::run_options::{VOLUMES_MAX, absolute};
 use allotment_proto::mesos;
 use allotment_proto::mesos::linux_info::IpcMode;
 use prost::Message;
 
-use super::docker::Options;
+use super::docker;
 use super::oversubscription::requests_revocable_cpus;
 use crate::isolation::Isolator;
 
 /// The longest secret, in bytes.
 const SECRET_LEN_MAX: usize = 1024 * 1024;
-
-/// The most volumes of one task.
-const VOLUMES_MAX: usize = 64;
 
 /// What one task asks of its container. Travels to the launcher as it is.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -66,6 +64,15 @@ pub struct Confinement {
     /// Capabilities that it does without.
     #[prost(uint64, tag = "14")]
     pub dropped_capabilities: u64,
+    /// It shares the host's PID namespace.
+    #[prost(bool, tag = "15")]
+    pub host_pid: bool,
+    /// It keeps `no_new_privs` even if the agent allows privilege escalation.
+    #[prost(bool, tag = "16")]
+    pub no_new_privileges: bool,
+    /// A limit on processes and threads; the agent's applies if it is lower.
+    #[prost(uint64, optional, tag = "17")]
+    pub pids_limit: Option<u64>,
     /// Its cpus are revocable, so it runs at idle priority.
     #[prost(bool, tag = "50")]
     pub revocable: bool,
@@ -105,8 +112,11 @@ pub struct Volume {
     /// It cannot be changed through this volume.
     #[prost(bool, tag = "2")]
     pub read_only: bool,
+    /// If it is empty, it receives the image's files at its mount point.
+    #[prost(bool, tag = "10")]
+    pub populate: bool,
     /// Where it comes from.
-    #[prost(oneof = "Source", tags = "3, 4, 5, 6, 7")]
+    #[prost(oneof = "Source", tags = "3, 4, 5, 6, 7, 8, 9")]
     pub source: Option<Source>,
 }
 
@@ -129,6 +139,13 @@ pub enum Source {
     /// What a file in memory holds.
     #[prost(bytes, tag = "7")]
     Secret(Vec<u8>),
+    /// The name of a volume that the agent keeps for the task's host user. The supervisor replaces
+    /// it with its path.
+    #[prost(string, tag = "8")]
+    Named(String),
+    /// An absolute path of a GPU driver's file, from the operator's CDI specification.
+    #[prost(string, tag = "9")]
+    Driver(String),
 }
 
 /// Where a task's container stands.
@@ -195,6 +212,9 @@ impl Confinement {
             wishes.push(("its executor's processes", Isolator::NamespacesPid));
             wishes.push(("its executor's processes", Isolator::FilesystemLinux));
         }
+        if self.pids_limit.is_some() {
+            wishes.push(("a limit of processes", Isolator::CgroupsPids));
+        }
         if !self.rlimits.is_empty() {
             wishes.push(("rlimits", Isolator::PosixRlimits));
         }
@@ -208,7 +228,8 @@ impl Confinement {
                 Some(Source::Sandbox(_) | Source::Parent(_)) => {
                     ("a sandbox path volume", Isolator::VolumeSandboxPath)
                 }
-                Some(Source::Persistent(_)) => (
+                Some(Source::Driver(_)) => ("a GPU driver", Isolator::VolumeSandboxPath),
+                Some(Source::Persistent(_) | Source::Named(_)) => (
                     "a persistent volume that must be mounted",
                     Isolator::VolumeSandboxPath,
                 ),
@@ -271,9 +292,7 @@ impl Confinement {
         container: &mesos::ContainerInfo,
         standing: Standing,
     ) -> Result<(), String> {
-        if let Some(docker) = &container.docker {
-            Options::of(docker)?.confine(self);
-        }
+        docker::confine(docker::options(container)?, self);
         for volume in &container.volumes {
             let source = source(volume, standing)?;
             self.add_volume(&volume.container_path, volume.mode(), source)?;
@@ -322,6 +341,7 @@ impl Confinement {
         self.volumes.push(Volume {
             container_path: container_path.to_owned(),
             read_only: mode == mesos::volume::Mode::Ro,
+            populate: false,
             source: Some(source),
         });
         Ok(())
@@ -361,9 +381,9 @@ impl Confinement {
                     "a seccomp profile of its own; the agent has one for all tasks".to_owned(),
                 );
             }
-            self.seccomp_unconfined = seccomp.unconfined == Some(true);
+            self.seccomp_unconfined |= seccomp.unconfined == Some(true);
         }
-        self.host_ipc = linux.ipc_mode() == IpcMode::ShareParent;
+        self.host_ipc |= linux.ipc_mode() == IpcMode::ShareParent;
         match (linux.ipc_mode(), linux.shm_size) {
             (IpcMode::Private, size) => {
                 self.shm_bytes = Some(u64::from(size.unwrap_or(0)) << 20);
@@ -400,14 +420,15 @@ fn source(volume: &mesos::Volume, standing: Standing) -> Result<Source, String> 
         return Err("a volume from an image; run the task from it, or name a folder".to_owned());
     }
     let host = |path: &str| {
-        if is_inside(path.trim_start_matches('/')) {
-            Ok(Source::Host(path.to_owned()))
-        } else {
-            Err(format!("the host path {path:?}; give one without `..`"))
-        }
+        let path = absolute(path).map_err(|why| format!("a host path, but {why}"));
+        path.map(Source::Host)
     };
     let sandbox = |path: &str| {
         // `.` is the sandbox itself.
+        let path = match path.trim_start_matches("./") {
+            "" if !path.is_empty() => ".",
+            below => below,
+        };
         if path == "." || is_inside(path) {
             Ok(Source::Sandbox(path.to_owned()))
         } else {
@@ -432,12 +453,6 @@ fn source(volume: &mesos::Volume, standing: Standing) -> Result<Source, String> 
                 return Err(
                     "a volume whose mounts reach the agent's machine (BIDIRECTIONAL)".to_owned(),
                 );
-            }
-            if !from.path.starts_with('/') {
-                return Err(format!(
-                    "the host path {:?}; give an absolute one",
-                    from.path
-                ));
             }
             host(&from.path)
         }
@@ -476,7 +491,7 @@ fn source(volume: &mesos::Volume, standing: Standing) -> Result<Source, String> 
 }
 
 /// Whether a path cannot leave where it starts: relative, and without `..`.
-pub(super) fn is_inside(path: &str) -> bool {
+pub(crate) fn is_inside(path: &str) -> bool {
     let plain = |part| matches!(part, std::path::Component::Normal(_));
     !path.is_empty() && !path.contains('\0') && std::path::Path::new(path).components().all(plain)
 }

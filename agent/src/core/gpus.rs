@@ -8,10 +8,40 @@ use std::collections::BTreeSet;
 use allotment_proto::mesos;
 use allotment_types::Name;
 
-use super::Core;
+use super::{Core, Launch, Owner};
+
+/// The GPUs that CUDA uses, by their position among the devices that a task can open.
+pub(crate) const CUDA_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
 
 /// Where the numbers stand: the first is what other tasks are asked by.
-const VARIABLES: [&str; 2] = ["CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES"];
+const VARIABLES: [&str; 2] = [CUDA_DEVICES, "NVIDIA_VISIBLE_DEVICES"];
+
+/// The GPUs that a container can use.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Assigned {
+    /// These, by their numbers on the agent.
+    Numbers(Vec<usize>),
+    /// A custom executor distributes GPUs among its tasks itself.
+    All,
+}
+
+impl Launch {
+    /// The GPUs that were assigned to it; `None` if it holds none, whatever its variables say.
+    pub(crate) fn gpus(&self) -> Option<Assigned> {
+        if self.nested.is_some() || self.resources.scalar(&Name::GPUS).is_zero() {
+            return None;
+        }
+        if matches!(self.sandbox.owner, Owner::Executor(_)) {
+            return Some(Assigned::All);
+        }
+        let (_, text) = (self.environment.iter()).rfind(|(name, _)| name == CUDA_DEVICES)?;
+        Some(Assigned::Numbers(numbers(text).collect()))
+    }
+}
+
+fn numbers(text: &str) -> impl Iterator<Item = usize> + '_ {
+    text.split(',').filter_map(|number| number.parse().ok())
+}
 
 fn asked(info: &mesos::TaskInfo) -> usize {
     let gpus = info
@@ -31,35 +61,41 @@ fn has(info: &mesos::TaskInfo) -> impl Iterator<Item = usize> + '_ {
     let command = info.command.as_ref().filter(|_| asked(info) > 0);
     let variables = command.and_then(|command| command.environment.as_ref());
     let mut variables = variables.into_iter().flat_map(|all| &all.variables).rev();
-    let numbers = variables.find(|variable| variable.name == VARIABLES[0]);
-    let numbers = numbers.and_then(|variable| variable.value.as_deref());
-    numbers
-        .unwrap_or_default()
-        .split(',')
-        .filter_map(|number| number.parse().ok())
+    let variable = variables.find(|variable| variable.name == CUDA_DEVICES);
+    numbers(
+        variable
+            .and_then(|v| v.value.as_deref())
+            .unwrap_or_default(),
+    )
 }
 
 impl Core {
-    /// Tells a task that asks for GPUs which it has: the lowest that nobody else has.
-    pub(super) fn name_gpus(&self, info: &mut mesos::TaskInfo) {
-        let wanted = asked(info);
-        let Some(command) = info.command.as_mut().filter(|_| wanted > 0) else {
+    /// Tells each task that asks for GPUs which it has: the lowest that no other task has.
+    pub(super) fn name_gpus<'a>(&self, tasks: impl Iterator<Item = &'a mut mesos::TaskInfo>) {
+        let mut tasks = tasks.filter(|info| asked(info) > 0).peekable();
+        if tasks.peek().is_none() {
             return;
-        };
+        }
         let live = self.tasks.values().filter(|task| !task.is_over());
         let taken: BTreeSet<usize> = live.flat_map(|task| has(task.info())).collect();
-        let free = (0..).filter(|number| !taken.contains(number)).take(wanted);
-        let numbers: Vec<String> = free.map(|number| number.to_string()).collect();
-        let environment = command.environment.get_or_insert_default();
-        for name in VARIABLES {
-            environment
-                .variables
-                .retain(|variable| variable.name != name);
-            environment.variables.push(mesos::environment::Variable {
-                name: name.to_owned(),
-                value: Some(numbers.join(",")),
-                ..Default::default()
-            });
+        let mut free = (0..).filter(|number| !taken.contains(number));
+        for info in tasks {
+            let numbers = free.by_ref().take(asked(info));
+            let numbers: Vec<String> = numbers.map(|number| number.to_string()).collect();
+            let Some(command) = &mut info.command else {
+                continue;
+            };
+            let environment = command.environment.get_or_insert_default();
+            for name in VARIABLES {
+                environment
+                    .variables
+                    .retain(|variable| variable.name != name);
+                environment.variables.push(mesos::environment::Variable {
+                    name: name.to_owned(),
+                    value: Some(numbers.join(",")),
+                    ..Default::default()
+                });
+            }
         }
     }
 }

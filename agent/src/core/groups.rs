@@ -30,9 +30,10 @@ impl Core {
         now: Timestamp,
         from: &Launcher<'_>,
         info: &mesos::ExecutorInfo,
-        tasks: Vec<(TaskId, mesos::TaskInfo)>,
+        mut tasks: Vec<(TaskId, mesos::TaskInfo)>,
         step: &mut Step,
     ) {
+        self.name_gpus(tasks.iter_mut().map(|(_, task)| task));
         match self.plan_group(from, info, &tasks) {
             Ok((key, own, run, launches)) => {
                 if let Some(own) = own {

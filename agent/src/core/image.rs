@@ -3,14 +3,14 @@
 use allotment_images::Name;
 use allotment_proto::mesos;
 
-use super::docker::{Options, Tmpfs};
+use super::docker::{self, Sysctl, Tmpfs};
 use super::network::Network;
 
 /// Where a container with an image finds its sandbox, as in Mesos.
 pub const SANDBOX: &str = "/mnt/mesos/sandbox";
 
 /// The longest `config.json` that comes with a task.
-const LOGIN_LEN_MAX: usize = 256 * 1024;
+pub(crate) const LOGIN_LEN_MAX: usize = 256 * 1024;
 
 /// The image that a container has as its root file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,11 +32,17 @@ pub struct Image {
     /// Who it runs as; `None`: whom the image names.
     pub user: Option<String>,
     /// In the place of the signal that the image names.
-    pub stop_signal: Option<String>,
+    pub stop_signal: Option<i32>,
     /// Nothing but volumes and the sandbox can be changed.
     pub read_only: bool,
     /// File systems in memory.
     pub tmpfs: Vec<Tmpfs>,
+    /// Supplementary groups, by names of the image or by numbers.
+    pub groups: Vec<String>,
+    /// Kernel settings.
+    pub sysctls: Vec<Sysctl>,
+    /// Device files: the path on the host and the path in the container.
+    pub devices: Vec<(String, String)>,
 }
 
 /// What a container asks for beyond the machine's own files and network.
@@ -44,7 +50,7 @@ pub struct Image {
 pub(super) struct Surroundings {
     pub(super) image: Option<Box<Image>>,
     pub(super) network: Network,
-    /// Variables, under those of the command.
+    /// Variables, which override those of the command.
     pub(super) environment: Vec<(String, String)>,
 }
 
@@ -60,9 +66,10 @@ impl Surroundings {
         let Some(container) = container else {
             return Ok(Self::default());
         };
-        let options = container.docker.as_ref().map(Options::of).transpose()?;
-        let options = options.unwrap_or_default();
+        let options = docker::options(container)?;
         let network = Network::of(container, &options)?;
+        let sysctls = options.check_sysctls(network.own.is_some());
+        sysctls.map_err(|why| format!("a sysctl, but {why}"))?;
         let Some((name, anew, login)) = named(container)? else {
             return Ok(Self {
                 image: None,
@@ -86,7 +93,14 @@ impl Surroundings {
             user: user.or(options.user),
             stop_signal: options.stop_signal,
             read_only: options.read_only,
-            tmpfs: options.tmpfs,
+            tmpfs: (options.tmpfs.into_iter())
+                .map(|(path, options)| Tmpfs { path, options })
+                .collect(),
+            groups: options.groups,
+            sysctls: (options.sysctls.into_iter())
+                .map(|(name, value)| Sysctl { name, value })
+                .collect(),
+            devices: options.devices,
         };
         Ok(Self {
             image: Some(Box::new(image)),

@@ -9,6 +9,7 @@ use allotment_proto::mesos::{self, TaskState};
 use allotment_types::{AgentId, ExecutorId, Fixed, FrameworkId, Name, Resources, Role, TaskId};
 
 use super::check;
+use super::gpus::CUDA_DEVICES;
 use super::image::{Image, SANDBOX, Surroundings};
 use super::logs;
 use super::logs::LogBounds;
@@ -351,8 +352,11 @@ fn lay_out(
     } else {
         &settings.environment
     };
-    let under = machines.iter().chain(&of_container);
-    let environment = environment(settings, place, (role, own), (under, command))
+    // They cannot choose other GPUs than those that were assigned.
+    let has_gpus = !resources.scalar(&Name::GPUS).is_zero();
+    let over = of_container.into_iter();
+    let over = over.filter(|(name, _)| !has_gpus || name != CUDA_DEVICES);
+    let environment = environment(settings, place, (role, own), (machines, command, over))
         .map_err(|what| invalid(format!(": {what}")))?;
     let logs = logs::bounds(settings.log_bound, &environment)
         .map_err(|what| invalid(format!(": {what}")))?;
@@ -478,13 +482,14 @@ pub(super) fn program(command: &mesos::CommandInfo) -> Result<(String, Vec<Strin
 }
 
 /// What Mesos gives containers, and what the command sets itself, which wins.
-fn environment<'a>(
+fn environment(
     settings: &Settings,
     (agent, framework, directory): (&AgentId, &FrameworkId, &str),
     (role, own): (String, Vec<(&'static str, String)>),
-    (under, command): (
-        impl Iterator<Item = &'a (String, String)>,
+    (under, command, over): (
+        &[(String, String)],
         &mesos::CommandInfo,
+        impl Iterator<Item = (String, String)>,
     ),
 ) -> Result<Vec<(String, String)>, String> {
     let (host, port) = &settings.address;
@@ -506,7 +511,7 @@ fn environment<'a>(
         .environment
         .iter()
         .flat_map(|environment| &environment.variables);
-    let mut set: indexmap::IndexMap<String, String> = under.cloned().collect();
+    let mut set: indexmap::IndexMap<String, String> = under.iter().cloned().collect();
     let own = general.into_iter().chain(own);
     set.extend(own.map(|(name, value)| (name.to_owned(), value)));
     for variable in given {
@@ -514,6 +519,7 @@ fn environment<'a>(
         // Only the agent knows where the sandbox is, and not every command has a shell to ask.
         set.insert(name, value.replace("${MESOS_SANDBOX}", directory));
     }
+    set.extend(over);
     Ok(set.into_iter().collect())
 }
 

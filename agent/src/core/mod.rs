@@ -35,7 +35,7 @@ mod executor;
 mod executors;
 pub(crate) mod external;
 mod garbage;
-mod gpus;
+pub(crate) mod gpus;
 mod groups;
 pub mod image;
 pub mod io;

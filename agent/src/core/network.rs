@@ -85,14 +85,9 @@ impl Network {
             .hostname
             .clone()
             .or_else(|| options.hostname.clone());
-        if let Some(name) = &hostname
-            && (name.is_empty()
-                || name.len() > 64
-                || name.contains(|c: char| !c.is_ascii_alphanumeric() && c != '.' && c != '-'))
-        {
-            return Err(format!(
-                "the host name {name:?}; give up to 64 letters, digits, dots and hyphens"
-            ));
+        if let Some(name) = &hostname {
+            let checked = allotment_images::run_options::hostname(name);
+            checked.map_err(|why| format!("the host name {name:?}, but {why}"))?;
         }
         let labels = info.iter().flat_map(|info| &info.labels);
         let labels = labels.flat_map(|labels| &labels.labels);
@@ -102,7 +97,11 @@ impl Network {
             ports,
             hostname,
             hosts: options.hosts.clone(),
-            dns: options.dns.clone(),
+            dns: Dns {
+                servers: options.dns_servers.clone(),
+                search: options.dns_search.clone(),
+                options: options.dns_options.clone(),
+            },
             labels: labels
                 .map(|label| (label.key.clone(), label.value.clone().unwrap_or_default()))
                 .collect(),
@@ -161,8 +160,8 @@ mod tests {
     use super::*;
 
     fn of(container: mesos::ContainerInfo) -> Result<Network, String> {
-        let options = container.docker.as_ref().map(Options::of).transpose()?;
-        Network::of(&container, &options.unwrap_or_default())
+        let options = crate::core::docker::options(&container)?;
+        Network::of(&container, &options)
     }
 
     fn docker(network: docker_info::Network) -> mesos::ContainerInfo {

@@ -89,7 +89,7 @@ impl Core {
         (id, mut info): (TaskId, mesos::TaskInfo),
         step: &mut Step,
     ) {
-        self.name_gpus(&mut info);
+        self.name_gpus(std::iter::once(&mut info));
         let container = ContainerId::from_random(&mut self.random);
         let planned = launch::plan(
             &self.settings,

@@ -79,7 +79,8 @@ fn plain(path: &str) -> PathBuf {
 
 /// Folders of the sandbox that a task wants at another place too are the persistent volumes that lie
 /// there: Marathon's apps give one an absolute path so. Under an image, where volumes are no links,
-/// they also hold those that lie below.
+/// they also hold those that lie below. A named volume is the persistent volume of its name, if there
+/// is one.
 ///
 /// # Errors
 /// What the task cannot have, to follow "asks for".
@@ -91,6 +92,12 @@ pub(super) fn put_again(
     let source = |of: &Mounted| Some(Source::Persistent(format!("{work_dir}/{}", of.folder)));
     let mut below = Vec::new();
     for volume in volumes.iter_mut() {
+        if let Some(Source::Named(name)) = &volume.source
+            && let Some(found) = named(name, persistent)?
+        {
+            volume.source = source(found);
+            volume.read_only |= found.read_only;
+        }
         let Some(Source::Sandbox(path)) = &volume.source else {
             continue;
         };
@@ -106,6 +113,7 @@ pub(super) fn put_again(
                 below.push(Volume {
                     container_path: place.to_string_lossy().into_owned(),
                     read_only: volume.read_only || inner.read_only,
+                    populate: false,
                     source: source(inner),
                 });
             }
@@ -222,6 +230,7 @@ mod tests {
             let mut volumes = vec![Volume {
                 container_path: "/var/lib/kept".to_owned(),
                 read_only: true,
+                populate: false,
                 source: Some(Source::Sandbox(path.to_owned())),
             }];
             put_again(&mut volumes, (&persistent, has_image), "/agent")?;

@@ -127,6 +127,11 @@ pub struct Running {
 /// cannot be used or a wanted isolation cannot be given.
 pub async fn start(config: Config) -> Result<Running, StartError> {
     config.validate().map_err(StartError::Config)?;
+    if nix::unistd::geteuid().is_root() {
+        // Tasks of other users must read images, sandboxes and fetched files. The directories above
+        // those have explicit modes.
+        nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    }
     let folder = config.work_dir.clone();
     let opened = tokio::task::spawn_blocking(move || store::Store::open(&folder)).await;
     let store = opened.map_err(|died| StoreError::Folder {

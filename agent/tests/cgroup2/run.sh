@@ -25,12 +25,15 @@ trap 'rm -rf "$work"' EXIT
 cache=${CARGO_TARGET_DIR:-target}/cgroup2
 mkdir -p "$cache"
 
-# The kernel alone, out of its package: nothing of it is installed on this machine.
-if [ ! -e "$cache/vmlinuz" ]; then
+# The kernel and overlayfs, out of its package: nothing of it is installed on this machine.
+if [ ! -e "$cache/overlay.ko" ]; then
     package=$(apt-cache depends linux-image-cloud-amd64 | sed -n 's/.*Depends: \(linux-image-[0-9].*\)/\1/p' | head -1)
     (cd "$work" && apt-get download -qq "$package")
-    dpkg-deb --fsys-tarfile "$work"/linux-image-*.deb | tar -x -C "$work" --wildcards './boot/vmlinuz-*'
+    dpkg-deb --fsys-tarfile "$work"/linux-image-*.deb | tar -x -C "$work" --wildcards './boot/vmlinuz-*' '*/overlay.ko*'
     mv "$work"/boot/vmlinuz-* "$cache/vmlinuz"
+    module=$(find "$work" -name 'overlay.ko*')
+    case $module in *.xz) xz -d "$module" ;; esac
+    mv "${module%.xz}" "$cache/overlay.ko"
 fi
 
 # --- The tests and the programs that they call -----------------------------------------------
@@ -57,6 +60,7 @@ for program in sh cat chmod cp cut dd env find grep head id ln ls mkdir mknod mo
     readlink rm rmdir seq setpriv setsid sleep sort tail tar touch tr true unshare wc; do
     with_libraries "$(type -P "$program")" "$root/usr/bin/$program"
 done
+cp "$cache/overlay.ko" "$root/"
 ln -s ../usr/bin/sh "$root/bin/sh"
 ln -s ../usr/bin/true "$root/bin/true"
 cp "$(command -v busybox)" "$root/bin/busybox"
@@ -77,6 +81,12 @@ pods share_their_processes'
 cat > "$root/init" <<EOF
 #!/bin/busybox sh
 b=/bin/busybox
+# An image needs pivot_root, which the initramfs itself does not allow.
+if [ ! -e /moved ]; then
+    \$b mkdir /moved && \$b mount --bind / /moved && cd /moved && \$b mount --move . /
+    exec \$b chroot . /init
+fi
+\$b insmod /overlay.ko
 \$b mount -t proc proc /proc
 \$b mount -t sysfs sys /sys
 \$b mount -t cgroup2 cgroup2 /sys/fs/cgroup

@@ -59,6 +59,9 @@ pub(crate) struct Args {
     isolation: Isolation,
     #[command(flatten)]
     isolators: Isolators,
+    /// Limit each task to this many processes and threads [default: 4096]
+    #[arg(long, value_name = "N")]
+    pids_max: Option<u64>,
     /// Run every task as the agent's own user, ignoring the task's user
     #[arg(long)]
     no_switch_user: bool,
@@ -155,6 +158,20 @@ struct Isolators {
     /// default set without NET_RAW and MKNOD]
     #[arg(long, value_name = "NAME,...")]
     effective_capabilities: Option<Capabilities>,
+    /// Let setuid programs, file capabilities and ping work in images, as under Docker; adds
+    /// NET_RAW to the default of --bounding-capabilities
+    #[arg(long)]
+    allow_privilege_escalation: bool,
+    /// Let containers with the Docker parameter pid=host see and signal the host's processes
+    #[arg(long)]
+    allow_host_pid: bool,
+    /// Allow the Docker parameter `device` for these device files or directories, such as
+    /// /dev/fuse,/dev/net/tun [default: none]
+    #[arg(long, value_name = "PATH,...", value_delimiter = ',')]
+    allowed_devices: Vec<PathBuf>,
+    /// Read the CDI specifications of GPUs from these directories [default: /etc/cdi,/var/run/cdi]
+    #[arg(long, value_name = "DIR,...", value_delimiter = ',')]
+    cdi_spec_dirs: Vec<PathBuf>,
     /// Give each container a private /tmp inside its sandbox
     #[arg(long)]
     own_tmp: bool,
@@ -226,6 +243,15 @@ impl Isolators {
         settings.cgroups_enable_cfs = self.cgroups_enable_cfs;
         settings.host_path_volumes = self.host_path_volumes;
         settings.own_tmp = self.own_tmp;
+        settings.allow_privilege_escalation = self.allow_privilege_escalation;
+        if self.allow_privilege_escalation {
+            settings.bounding_capabilities = Capabilities::DEFAULT.with(Capabilities::NET_RAW);
+        }
+        settings.allow_host_pid = self.allow_host_pid;
+        settings.allowed_devices = self.allowed_devices;
+        if !self.cdi_spec_dirs.is_empty() {
+            settings.cdi_spec_dirs = self.cdi_spec_dirs;
+        }
         settings.enforce_disk_quota = !self.no_disk_quota;
         set(
             &mut settings.bounding_capabilities,
@@ -306,6 +332,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         min_free_disk: args.min_free_disk,
         ..Config::default()
     };
+    set(&mut config.pids_max, args.pids_max);
     set(&mut config.gc_delay, args.gc_delay);
     set(&mut config.log_files_max, args.log_files_max);
     set(&mut config.gc_disk_headroom, args.gc_disk_headroom);

@@ -3,6 +3,7 @@
 
 use allotment_framework_sdk::Command;
 use allotment_framework_sdk::api::ContainerInfo;
+use allotment_images::run_options::{Volume, VolumeSource};
 use allotment_proto::mesos;
 use allotment_proto::mesos::container_info::docker_info::Network;
 use allotment_proto::mesos::container_info::{DockerInfo, Type};
@@ -30,8 +31,8 @@ pub(super) struct Flags {
     #[arg(long, short, value_name = "[HOST:]PORT[/udp]", value_parser = ports::parse)]
     publish: Vec<Published>,
 
-    /// Mount a directory or file of the agent's host, such as `/data:/data:ro`; a container path
-    /// alone mounts an empty directory (repeatable)
+    /// Mount a path of the agent's host, such as `/data:/data:ro`, or a named volume, such as
+    /// `cache:/cache`; a container path alone mounts a new directory (repeatable)
     #[arg(long, short, value_name = "[SOURCE:]PLACE[:ro]", value_parser = volume, value_hint = ValueHint::AnyPath)]
     volume: Vec<Volume>,
 
@@ -57,15 +58,6 @@ pub(super) struct Flags {
     pull: String,
 }
 
-/// A folder or file at another place.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Volume {
-    /// Of the agent's machine; `None`: a new folder.
-    source: Option<String>,
-    place: String,
-    read_only: bool,
-}
-
 impl Flags {
     /// What runs, with its container where it has one of its own, and the ports that lead to it.
     ///
@@ -76,6 +68,12 @@ impl Flags {
         if shares && !self.publish.is_empty() {
             return Err(Failure::Usage(
                 "--publish leads to a network of the command's own; leave --network out".to_owned(),
+            ));
+        }
+        let is_named = |volume: &Volume| matches!(volume.source, VolumeSource::Named(_));
+        if self.image.is_none() && self.volume.iter().any(is_named) {
+            return Err(Failure::Usage(
+                "a named volume needs --image; to mount a directory, write ./NAME".to_owned(),
             ));
         }
         let command = program(self.image.is_some(), self.entrypoint.as_deref(), words)?;
@@ -91,7 +89,12 @@ impl Flags {
 
     /// `None`: there is nothing to say of it.
     fn container(&self) -> Option<ContainerInfo> {
-        let volumes = self.volume.iter().map(Volume::described).collect();
+        // Only Docker's option has a volume filled from the image.
+        let is_option = |volume: &&Volume| {
+            self.image.is_some() && !matches!(volume.source, VolumeSource::Host(_))
+        };
+        let (options, mounts): (Vec<_>, Vec<_>) = self.volume.iter().partition(is_option);
+        let volumes = mounts.into_iter().map(described).collect();
         let named = |name: &str| mesos::NetworkInfo {
             name: Some(name.to_owned()),
             ..Default::default()
@@ -132,7 +135,10 @@ impl Flags {
             docker: Some(DockerInfo {
                 image: image.clone(),
                 network: Some(network.into()),
-                parameters: workdir.into_iter().collect(),
+                parameters: workdir
+                    .into_iter()
+                    .chain(options.into_iter().map(option))
+                    .collect(),
                 force_pull_image: (self.pull == "always").then_some(true),
                 ..Default::default()
             }),
@@ -162,16 +168,29 @@ fn program(image: bool, entrypoint: Option<&str>, words: Vec<String>) -> Result<
     }
 }
 
-impl Volume {
-    fn described(&self) -> mesos::Volume {
-        let fresh = || format!("{FRESH}{}", self.place);
-        let mode = if self.read_only { Mode::Ro } else { Mode::Rw };
-        mesos::Volume {
-            mode: mode.into(),
-            container_path: self.place.clone(),
-            host_path: Some(self.source.clone().unwrap_or_else(fresh)),
-            ..Default::default()
-        }
+fn described(volume: &Volume) -> mesos::Volume {
+    let mode = if volume.read_only { Mode::Ro } else { Mode::Rw };
+    mesos::Volume {
+        mode: mode.into(),
+        container_path: volume.path.clone(),
+        host_path: Some(match &volume.source {
+            VolumeSource::Host(path) => path.clone(),
+            _ => format!("{FRESH}{}", volume.path),
+        }),
+        ..Default::default()
+    }
+}
+
+fn option(volume: &Volume) -> mesos::Parameter {
+    let mut value = volume.path.clone();
+    if let VolumeSource::Named(name) = &volume.source {
+        let mode = if volume.read_only { "ro" } else { "rw" };
+        let copy = if volume.populate { "" } else { ",nocopy" };
+        value = format!("{name}:{value}:{mode}{copy}");
+    }
+    mesos::Parameter {
+        key: "volume".to_owned(),
+        value,
     }
 }
 
@@ -209,41 +228,15 @@ fn place(text: &str) -> Result<String, String> {
     Err("a place in the container is an absolute path without `..`".to_owned())
 }
 
+/// A host path may be relative to the current directory.
 fn volume(text: &str) -> Result<Volume, String> {
-    let parts: Vec<&str> = text.split(':').collect();
-    let (source, at, options) = match parts[..] {
-        [at] => (None, at, ""),
-        [source, at] => (Some(source), at, ""),
-        [source, at, options] => (Some(source), at, options),
-        _ => return Err("write SOURCE:PLACE or SOURCE:PLACE:ro".to_owned()),
-    };
-    let mut read_only = false;
-    for option in options.split(',').filter(|option| !option.is_empty()) {
-        match option {
-            "ro" => read_only = true,
-            // The last two are SELinux labels, which are not set here.
-            "rw" | "z" | "Z" => {}
-            _ => return Err(format!("{option:?} is no way to mount; use ro or rw")),
+    match text.split_once(':') {
+        Some((source, rest)) if source.contains('/') || source == "." || source == ".." => {
+            let source = std::path::absolute(source).map_err(|error| error.to_string())?;
+            format!("{}:{rest}", source.display()).parse()
         }
+        _ => text.parse(),
     }
-    let source = match source {
-        None => None,
-        Some(name) if !name.contains('/') && name != "." && name != ".." => {
-            return Err(format!(
-                "{name:?} is the name of a volume that Docker would keep; give a folder of the \
-                 agent's machine, as in /srv/{name}:{at}"
-            ));
-        }
-        Some(path) => {
-            let path = std::path::absolute(path).map_err(|error| error.to_string())?;
-            Some(path.to_string_lossy().into_owned())
-        }
-    };
-    Ok(Volume {
-        source,
-        place: place(at)?,
-        read_only,
-    })
 }
 
 #[cfg(test)]
@@ -318,27 +311,29 @@ mod tests {
     #[test]
     fn folders_names_and_networks_are_described() {
         let line = "--image a --pull always -w /srv --hostname h --network blue \
-                    -v /data:/in:ro -v /cache";
+                    -v /data:/in:ro -v /cache -v db:/db";
         let (_, container) = container(line);
         let volumes: Vec<_> = container
             .volumes
             .iter()
             .map(|v| (v.host_path(), &*v.container_path, v.mode()))
             .collect();
-        assert_eq!(
-            volumes,
-            [
-                ("/data", "/in", Mode::Ro),
-                (".volumes/cache", "/cache", Mode::Rw)
-            ]
-        );
+        assert_eq!(volumes, [("/data", "/in", Mode::Ro)]);
         assert_eq!(container.hostname(), "h");
         assert_eq!(container.network_infos[0].name(), "blue");
         let docker = container.docker.unwrap();
         assert_eq!(docker.network(), Network::User);
         assert!(docker.force_pull_image());
-        let workdir = &docker.parameters[0];
-        assert_eq!((&*workdir.key, &*workdir.value), ("workdir", "/srv"));
+        let parameters = docker.parameters.iter();
+        let parameters: Vec<_> = parameters.map(|p| (&*p.key, &*p.value)).collect();
+        assert_eq!(
+            parameters,
+            [
+                ("workdir", "/srv"),
+                ("volume", "/cache"),
+                ("volume", "db:/db:rw")
+            ]
+        );
     }
 
     #[test]
@@ -353,10 +348,10 @@ mod tests {
     fn what_cannot_be_is_refused_with_a_way_on() {
         for (line, part) in [
             ("--image Debian -- x", "in lower case"),
-            ("--image a -v data:/data", "/srv/data:/data"),
+            ("-v data:/data -- x", "needs --image"),
             ("--image a -v /data:data", "absolute path"),
-            ("--image a -v /data:/../etc", "without `..`"),
-            ("--image a -v /data:/data:shared", "use ro or rw"),
+            ("--image a -v /data:/a/..", "mounted on /"),
+            ("--image a -v /data:/data:shared", "use ro, rw"),
             ("--image a --network host -p 80:80", "leave --network out"),
             ("--image a --network container:x", "use bridge, host"),
             ("--image a --pull never", "always, missing"),

@@ -20,6 +20,8 @@ _DOCKER_LIKE = [
     "--effective-capabilities=default,NET_RAW,MKNOD",
     "--bounding-capabilities=default,NET_RAW,MKNOD,NET_ADMIN,SYS_NICE",
     "--allow-privilege-escalation",
+    "--allow-host-pid",
+    "--allowed-devices=/dev/fuse,/dev/zero",
 ]
 AGENTS = {
     "docker-like": _DOCKER_LIKE,
@@ -36,7 +38,6 @@ _updates: list[Json] = []
 
 @contextmanager
 def started(allot: Path) -> Iterator[None]:
-    known = host.run(str(allot), "agent", "--help")
     with ExitStack() as stack:
 
         def start(name: str, component: str, *flags: str) -> None:
@@ -55,7 +56,7 @@ def started(allot: Path) -> Iterator[None]:
                 f"--attributes=kind:{name}",
                 f"--host-path-volumes={host.VOLUMES}",
                 "--tasks-end-with-agent",
-                *(flag for flag in flags if flag.split("=")[0] in known),
+                *flags,
             )
         start("services", "services")
         request = Request(f"{_SERVICES}/v2/events", headers={"Accept": "text/event-stream"})

@@ -27,6 +27,26 @@ pub(crate) fn served() -> String {
     serve(made.unwrap())
 }
 
+#[test]
+fn containers_behave_as_they_did_under_docker() {
+    if !nix::unistd::geteuid().is_root() {
+        return;
+    }
+    let mut check = std::process::Command::new("python3");
+    check.args([
+        "-B",
+        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker/main.py"),
+    ]);
+    let output = check.args(["check", env!("CARGO_BIN_EXE_allot")]).output();
+    let output = output.unwrap();
+    let said = [output.stdout, output.stderr].concat();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&said)
+    );
+}
+
 /// Serves an image until the test ends; its name.
 pub(crate) fn serve(made: Made) -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

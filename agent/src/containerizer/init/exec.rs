@@ -22,7 +22,8 @@ use super::super::sys;
 use super::super::sys::{ChildStack, Stage, Streams, TaskPlan};
 use super::logs::{Bound, Logs};
 use super::process::{
-    DESTROY, Ordered, REPORT_FD, Reach, append, be_born, launcher_is_gone, number_outside, watch,
+    DESTROY, Ordered, REPORT_FD, Reach, append, be_born, last_report, launcher_is_gone,
+    number_outside, watch,
 };
 
 /// What one exec init is for.
@@ -54,8 +55,7 @@ pub(in super::super) enum Stdio {
         /// What it reads.
         nothing: OwnedFd,
         folder: OwnedFd,
-        /// `None`: the program writes into its files itself.
-        bounds: Option<[Bound; 2]>,
+        bounds: [Bound; 2],
     },
 }
 
@@ -129,11 +129,8 @@ impl ExecInit {
                     only_outside: in_pid_namespace,
                     stop_signal: None,
                 };
-                let (status, usage) = watch(main, reach, ordered, logs.as_mut());
-                if let Some(logs) = &mut logs {
-                    logs.drain();
-                }
-                report(Report::Ended { status, usage });
+                let ended = watch(main, reach, ordered, logs.as_mut());
+                report(last_report(ended, logs.as_mut()));
                 sys::exit_now(0)
             }
             Err((stage, errno)) => {
@@ -162,16 +159,9 @@ impl ExecInit {
                 folder,
                 bounds,
             } => {
-                let failed = |errno| (Stage::Output, errno);
-                let [out, err] = match bounds {
-                    None => Logs::files_in(&folder, owner).map_err(failed)?,
-                    Some(bounds) => {
-                        let opened = Logs::open_in(&folder, owner, bounds);
-                        let (opened, ends) = opened.map_err(failed)?;
-                        logs = Some(opened);
-                        ends
-                    }
-                };
+                let opened = Logs::open_in(&folder, owner, bounds);
+                let (opened, [out, err]) = opened.map_err(|errno| (Stage::Output, errno))?;
+                logs = Some(opened);
                 ([nothing, out, err], false)
             }
         };

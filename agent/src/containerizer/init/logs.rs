@@ -1,8 +1,8 @@
-//! Bounded stdout and stderr: the task writes into pipes, and its init from there into files that
-//! it puts aside when they are large. So logs stay bounded and whole also while no agent is there.
+//! Stdout and stderr: the task writes into pipes, and its init copies them into files, which it
+//! rotates if they have a bound. This needs no agent.
 //!
-//! Tasks without bounds write into their files themselves, and no init has anything to do; unless
-//! they have a terminal, of which the init always holds the other side.
+//! A task never gets the files themselves, because `>/dev/stdout` opens the stream again and would
+//! truncate them. A task with a terminal writes to that instead of the pipes.
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -11,6 +11,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, FcntlArg, OFlag, fcntl, openat, renameat};
+use nix::sys::prctl;
 use nix::sys::stat::Mode;
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, pipe2, read, unlinkat};
 
@@ -23,19 +24,11 @@ const CHUNK_LEN: usize = 16 * 1024;
 const CHUNKS_PER_TURN: usize = 4;
 
 /// The bound of one stream.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(in super::super) struct Bound {
     /// Bytes; 0 for none.
     pub(in super::super) size_max: u64,
     pub(in super::super) files_max: u32,
-}
-
-impl Bound {
-    /// None at all.
-    const NONE: Self = Self {
-        size_max: 0,
-        files_max: 0,
-    };
 }
 
 /// What one task writes.
@@ -58,6 +51,8 @@ struct Stream {
     len: u64,
     /// Nothing comes any more.
     ended: bool,
+    /// Why some output could not be written.
+    lost: Option<Errno>,
 }
 
 /// The ends of the pipes that a task writes to.
@@ -99,21 +94,12 @@ impl Logs {
         Ok((logs, [out_end, err_end]))
     }
 
-    /// Files without bounds in a sandbox that is open, for a task to write into by itself.
-    pub(super) fn files_in(
-        sandbox: &OwnedFd,
-        owner: Option<(u32, u32)>,
-    ) -> Result<[OwnedFd; 2], Errno> {
-        let file = |name| create(sandbox.as_fd(), name, ids(owner)).map(OwnedFd::from);
-        Ok([file("stdout")?, file("stderr")?])
-    }
-
     /// Opens a terminal, our side of it under the number `ours`, and files in a sandbox that
     /// belongs to `owner`. All that is written to the terminal comes to `stdout`.
     pub(super) fn of_terminal(
         sandbox: &CStr,
         owner: Option<(u32, u32)>,
-        bounds: Option<[Bound; 2]>,
+        [bound, _]: [Bound; 2],
         (size, ours): (WindowSize, RawFd),
     ) -> Result<(Self, RawFd), Errno> {
         let owner = ids(owner);
@@ -129,7 +115,6 @@ impl Logs {
             // So that the task may open its terminal by name.
             fchown(&theirs, Some(uid), Some(gid))?;
         }
-        let bound = bounds.map_or(Bound::NONE, |[stdout, _]| stdout);
         let stream = Stream::open("stdout", &folder(sandbox)?, owner, bound, pipe)?;
         // For whoever looks for it.
         create(stream.directory.as_fd(), "stderr", owner)?;
@@ -164,6 +149,12 @@ impl Logs {
             while stream.pump() {}
         }
     }
+
+    /// Why a stream that should be complete is not. Rotated streams drop output anyway.
+    pub(super) fn lost(&self) -> Option<Errno> {
+        let whole = self.streams.iter().filter(|s| s.bound.size_max == 0);
+        whole.filter_map(|stream| stream.lost).next()
+    }
 }
 
 impl Stream {
@@ -186,6 +177,7 @@ impl Stream {
             file,
             len: 0,
             ended: false,
+            lost: None,
         })
     }
 
@@ -232,7 +224,11 @@ impl Stream {
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
                 // A full disk: what does not fit is gone. The task is not held up for it, as it
                 // might hold up others.
-                Ok(_) | Err(_) => return,
+                other => {
+                    let errno = other.err().and_then(|error| error.raw_os_error());
+                    self.lost = Some(errno.map_or(Errno::EIO, Errno::from_raw));
+                    return;
+                }
             }
         }
     }
@@ -287,7 +283,10 @@ fn create(directory: BorrowedFd<'_>, name: &str, owner: Option<(Uid, Gid)>) -> R
     let mode = Mode::from_bits_truncate(0o644);
     let file = match openat(directory, name, flags, mode) {
         Err(Errno::EEXIST) => {
-            unlinkat(directory, name, UnlinkatFlags::NoRemoveDir)?;
+            match unlinkat(directory, name, UnlinkatFlags::NoRemoveDir) {
+                Err(Errno::EBUSY) => return open_volume(directory, name, owner),
+                other => other?,
+            }
             openat(directory, name, flags, mode)?
         }
         other => other?,
@@ -296,6 +295,21 @@ fn create(directory: BorrowedFd<'_>, name: &str, owner: Option<(Uid, Gid)>) -> R
         fchown(&file, Some(uid), Some(gid))?;
     }
     Ok(file.into())
+}
+
+/// A file that is mounted at that name, opened with the task's permissions.
+fn open_volume(
+    directory: BorrowedFd<'_>,
+    name: &str,
+    owner: Option<(Uid, Gid)>,
+) -> Result<File, Errno> {
+    let flags = OFlag::O_WRONLY | OFlag::O_APPEND | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+    let user = owner.map(|(uid, gid)| (uid.as_raw(), gid.as_raw(), Vec::new()));
+    let on_parent_death = prctl::get_pdeathsig()?;
+    let open = || openat(directory, name, flags | OFlag::O_NOFOLLOW, Mode::empty());
+    let opened = sys::with_fs_user(user.as_ref(), open);
+    prctl::set_pdeathsig(on_parent_death)?;
+    Ok(opened??.into())
 }
 
 /// The numbers of the pipes' ends, for a child that cannot own them.

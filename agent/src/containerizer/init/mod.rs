@@ -4,7 +4,7 @@
 //! - `task`: a container's init. `exec`: that of one more program in a running container.
 //!   `shared_pid`: that of a process namespace which several containers share.
 //! - `process`: what all of them do alike, reaping above all.
-//! - `next`: an init may serve another container. `logs`: bounded stdout and stderr; `tree`:
+//! - `next`: an init may serve another container. `logs`: stdout and stderr; `tree`:
 //!   processes without a namespace around them.
 
 pub(super) mod exec;

@@ -13,7 +13,7 @@ use nix::unistd::{Pid, getpid, write};
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::report::{Born, Report};
 use super::super::sys;
-use super::super::sys::{Reaped, Usage, Wait};
+use super::super::sys::{Reaped, Stage, Usage, Wait};
 use super::logs::Logs;
 use super::tree;
 
@@ -153,6 +153,22 @@ pub(super) fn watch(
         } else if signal == DESTROY as i32 && counts {
             reach.kill(main);
         }
+    }
+}
+
+/// Writes the rest of a program's output, and says how it ended. It does not count as a success if
+/// part of its output is missing.
+pub(super) fn last_report((status, usage): (i32, Usage), logs: Option<&mut Logs>) -> Report {
+    let lost = logs.and_then(|logs| {
+        logs.drain();
+        logs.lost()
+    });
+    match lost {
+        Some(errno) if status == 0 => Report::Failed {
+            stage: Stage::Logs as i32,
+            errno: errno as i32,
+        },
+        _ => Report::Ended { status, usage },
     }
 }
 

@@ -30,7 +30,7 @@ use super::next;
 use super::next::Arrived;
 use super::process::{
     DESTROY, LASTING_MOUNTS_FD, ORDERS_FD, Ordered, REPORT_FD, Reach, SHARED_PID_FD, TERMINAL_FD,
-    append, be_born, launcher_is_gone, number_outside, watch,
+    append, be_born, last_report, launcher_is_gone, number_outside, watch,
 };
 
 /// What one init is for.
@@ -39,8 +39,8 @@ pub(in super::super) struct Init {
     /// The container's uuid, for reports.
     pub(in super::super) container: u128,
     pub(in super::super) task: TaskPlan,
-    /// The bounds of stdout and stderr; `None`: the task writes into its files itself.
-    pub(in super::super) logs: Option<[Bound; 2]>,
+    /// The bounds of stdout and stderr.
+    pub(in super::super) logs: [Bound; 2],
     /// What it mounts first; `None` where it has the machine's mounts.
     pub(in super::super) mounts: Option<Mounts>,
     /// What it makes first, where the agent is not root.
@@ -70,7 +70,7 @@ pub(in super::super) struct Init {
 }
 
 /// The bounds that a launch puts to stdout and stderr.
-pub(in super::super) fn bounds(launch: &Launch) -> Option<[Bound; 2]> {
+pub(in super::super) fn bounds(launch: &Launch) -> [Bound; 2] {
     let bound = |size_max, files_max| Bound {
         size_max,
         files_max,
@@ -81,7 +81,7 @@ pub(in super::super) fn bounds(launch: &Launch) -> Option<[Bound; 2]> {
             bound(logs.stderr_size_max, logs.stderr_files_max),
         ]
     };
-    launch.logs.as_ref().map(of)
+    launch.logs.as_ref().map(of).unwrap_or_default()
 }
 
 impl Init {
@@ -170,7 +170,7 @@ impl Init {
     }
 
     /// Sees a container through to its end; ends itself when there was none.
-    fn serve(&self, begun: Result<(Pid, Option<Logs>), (Stage, Errno)>) {
+    fn serve(&self, begun: Result<(Pid, Logs), (Stage, Errno)>) {
         match begun {
             Ok((main, mut logs)) => {
                 self.report(Report::Started);
@@ -183,11 +183,12 @@ impl Init {
                     only_outside: self.is_in_pid_namespace(),
                     stop_signal: self.stop_signal,
                 };
-                let (status, usage) = watch(main, reach, ordered, logs.as_mut());
-                if let Some(logs) = &mut logs {
-                    logs.drain();
+                let ended = watch(main, reach, ordered, Some(&mut logs));
+                let report = last_report(ended, Some(&mut logs));
+                self.report(report);
+                if matches!(report, Report::Failed { .. }) {
+                    sys::exit_now(1)
                 }
-                self.report(Report::Ended { status, usage });
             }
             Err((stage, errno)) => {
                 self.report(Report::Failed {
@@ -252,7 +253,7 @@ impl Init {
         be_born(self.container, pid, self.pid_namespace)
     }
 
-    fn start(&self, stack: &mut ChildStack) -> Result<(Pid, Option<Logs>), (Stage, Errno)> {
+    fn start(&self, stack: &mut ChildStack) -> Result<(Pid, Logs), (Stage, Errno)> {
         let _ = prctl::set_name(c"allot-init");
         if self.bound_to.is_some() {
             // With the first process of a pid namespace, all others die.
@@ -263,7 +264,7 @@ impl Init {
             };
             let _ = prctl::set_pdeathsig(signal);
         }
-        if self.is_in_pid_namespace() {
+        if self.is_in_pid_namespace() || self.stop_signal.is_some() {
             // A task of root sees this process: it must not get at this program's file or
             // memory through `/proc/1` (runc's CVE-2019-5736).
             let _ = prctl::set_dumpable(false);
@@ -296,23 +297,20 @@ impl Init {
         }
     }
 
-    fn spawn(&self, stack: &mut ChildStack) -> Result<(Pid, Option<Logs>), (Stage, Errno)> {
+    fn spawn(&self, stack: &mut ChildStack) -> Result<(Pid, Logs), (Stage, Errno)> {
         if let Some(size) = self.terminal {
             let place = (size, TERMINAL_FD);
             let (directory, owner) = (self.task.directory(), self.task.owner());
             let (logs, terminal) = Logs::of_terminal(directory, owner, self.logs, place)
                 .map_err(|errno| (Stage::Output, errno))?;
             let main = sys::spawn_task(&self.task, Streams::Terminal(terminal), stack)?;
-            return Ok((main, Some(logs)));
+            return Ok((main, logs));
         }
-        let Some(bounds) = self.logs else {
-            return Ok((sys::spawn_task(&self.task, Streams::Files, stack)?, None));
-        };
-        let (logs, ends) = Logs::open(self.task.directory(), self.task.owner(), bounds)
+        let (logs, ends) = Logs::open(self.task.directory(), self.task.owner(), self.logs)
             .map_err(|errno| (Stage::Output, errno))?;
         let streams = Streams::Outputs(logs::numbers(&ends));
         let main = sys::spawn_task(&self.task, streams, stack)?;
-        Ok((main, Some(logs)))
+        Ok((main, logs))
     }
 
     fn report(&self, report: Report) {

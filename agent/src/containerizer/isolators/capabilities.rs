@@ -12,6 +12,8 @@ use crate::isolation::{self, Isolator, capability_names};
 /// `CAP_SETPCAP`.
 const SETPCAP: u64 = 1 << 8;
 
+const NET_RAW: u64 = isolation::Capabilities::NET_RAW.bits();
+
 /// The capabilities that have an effect in a container's user namespace: the default set,
 /// `DAC_READ_SEARCH`, `SYS_PTRACE` and `SYS_ADMIN`.
 const NAMESPACED: u64 = isolation::Capabilities::DEFAULT.bits() | 1 << 2 | 1 << 19 | 1 << 21;
@@ -27,6 +29,8 @@ pub(super) struct Capabilities {
     last: u32,
     /// What bounds the launcher itself.
     inherited: u64,
+    /// Images get `NET_RAW` by default, if `bounding` has it.
+    images_ping: bool,
 }
 
 impl Capabilities {
@@ -37,6 +41,7 @@ impl Capabilities {
             own: 0,
             last: 0,
             inherited: set_up.bounding_capabilities,
+            images_ping: set_up.allow_privilege_escalation,
         }
     }
 
@@ -57,11 +62,16 @@ impl Capabilities {
         let wish = launch.confinement.as_ref();
         let asked = wish.and_then(|c| c.effective_capabilities);
         let bounding = wish.and_then(|c| c.bounding_capabilities);
-        let effective = asked.unwrap_or(match bounding {
-            Some(bounding) => self.effective & bounding,
-            None => self.effective,
-        });
         let given = self.bounding & self.own;
+        // It has no effect in a user namespace. But the kernel refuses to execute a `ping` whose
+        // file capability is not in the bounding set, even though it could use an ICMP socket.
+        let harmless = launch.id_map.as_ref().map_or(0, |_| NET_RAW);
+        let ping = match self.images_ping && launch.is_in_image() {
+            true => NET_RAW & given,
+            false => 0,
+        };
+        let default = self.effective | ping | harmless;
+        let effective = asked.unwrap_or(default & bounding.unwrap_or(u64::MAX));
         let added = match wish.map_or(0, |c| c.added_capabilities) {
             Confinement::UNLIMITED => given,
             some => some,
@@ -72,7 +82,7 @@ impl Capabilities {
         let bounding = bounding.map(|bounding| (bounding & !dropped) | added);
         // As in Mesos, one set alone stands for both.
         let bounding = bounding.unwrap_or(effective);
-        let beyond = (bounding | effective) & !given;
+        let beyond = (bounding | effective) & !given & !harmless;
         if beyond != 0 {
             return Err(format!(
                 "the task asks for the capabilities {}, which this agent does not give; the \
@@ -177,6 +187,7 @@ mod tests {
             own: !0,
             last: 40,
             inherited: 0b1111,
+            images_ping: false,
         }
     }
 

@@ -1,46 +1,50 @@
 //! `linux/devices`: a `/dev` with harmless devices only. Without it a task that runs as root
 //! could read the machine's disks.
 //!
-//! Made once, in the launcher's own mounts, from where every container inherits it: no launch
-//! pays for it.
+//! A read-only one is made once, in the launcher's own mounts, and tasks inherit it at no cost. A
+//! container with an image or with devices of its own gets a new one.
 
-use std::fs::{self, File};
-use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, symlink};
-use std::path::Path;
+use std::fs::File;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod, umask};
 
+use super::super::protocol::device::Device;
 use super::super::protocol::messages::Launch;
 use super::super::sys;
-use super::super::sys::Refuses;
+use super::super::sys::{Hardening, Refuses};
+use super::root::{number, open_place};
+use super::spec::Mounts;
 use super::{Host, Isolate, IsolationSpec};
 use crate::isolation::Isolator;
 
 /// Name, major and minor number.
-const DEVICES: [(&str, u64, u64); 7] = [
+const DEVICES: [(&str, u64, u64); 6] = [
     ("null", 1, 3),
     ("zero", 1, 5),
     ("full", 1, 7),
     ("random", 1, 8),
     ("urandom", 1, 9),
     ("tty", 5, 0),
-    // A device and no link: `pts/ptmx` is closed to all but root on most machines. The kernel finds
-    // the terminals in the `pts` beside it.
-    ("ptmx", 5, 2),
 ];
 
-const LINKS: [(&str, &str); 4] = [
+const LINKS: [(&str, &str); 5] = [
     ("/proc/self/fd", "fd"),
-    ("fd/0", "stdin"),
-    ("fd/1", "stdout"),
-    ("fd/2", "stderr"),
+    ("/proc/self/fd/0", "stdin"),
+    ("/proc/self/fd/1", "stdout"),
+    ("/proc/self/fd/2", "stderr"),
+    ("pts/ptmx", "ptmx"),
 ];
 
-/// Mounts of the machine's `/dev` that are kept.
-const KEPT: [&str; 2] = ["shm", "mqueue"];
+/// The mount points in `/dev`.
+const MOUNTS: [&str; 3] = ["/dev/shm", "/dev/mqueue", "/dev/pts"];
+
+/// `CAP_MKNOD`.
+const MKNOD: u64 = 1 << 27;
 
 #[derive(Debug)]
 pub(super) struct Devices;
@@ -54,13 +58,27 @@ impl Isolate for Devices {
         if !host.own_mounts {
             return Err("it needs filesystem/linux".to_owned());
         }
-        make().map_err(|(what, errno)| format!("{what} fails: {}", errno.desc()))?;
-        let names = DEVICES.iter().map(|(name, ..)| *name);
-        let names: Vec<&str> = names.filter(|name| *name != "ptmx").collect();
-        Ok(format!("only {} and terminals in /dev", names.join(", ")))
+        let made = OwnDev::default().replace_shared();
+        let made = made.and_then(|()| mount_terminals());
+        made.map_err(|errno| format!("mounting a /dev of its own fails: {}", errno.desc()))?;
+        let names = DEVICES.map(|(name, ..)| name).join(", ");
+        Ok(format!(
+            "only {names}, terminals and requested devices in /dev"
+        ))
     }
 
-    fn isolate(&mut self, _launch: &Launch, _spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+        let dev = OwnDev {
+            requested: launch.devices.clone(),
+            can_create: false,
+        };
+        match &mut spec.mounts {
+            Some(Mounts {
+                root: Some(root), ..
+            }) => root.use_dev(dev),
+            Some(mounts) if !dev.requested.is_empty() => mounts.dev = Some(dev),
+            _ => {}
+        }
         Ok(())
     }
 }
@@ -76,101 +94,95 @@ pub(super) fn mount_terminals() -> Result<(), Errno> {
     )
 }
 
-/// NVIDIA's devices, by name: tasks with GPUs find theirs by number, others have no use for them.
-fn gpus(dev: &Path) -> Vec<(String, u64)> {
-    let entries = fs::read_dir(dev).into_iter().flatten().flatten();
-    let found = entries.filter_map(|entry| {
-        let name = entry.file_name().into_string().ok()?;
-        let found = entry.metadata().ok()?;
-        let is_one = name.starts_with("nvidia") && found.file_type().is_char_device();
-        is_one.then(|| (name, found.rdev()))
-    });
-    found.collect()
+/// A new `/dev`.
+#[derive(Debug, Default)]
+pub(super) struct OwnDev {
+    /// The devices besides the standard ones.
+    requested: Vec<Device>,
+    /// The container may create device files.
+    can_create: bool,
 }
 
-fn make() -> Result<(), (&'static str, Errno)> {
-    let io = |what| {
-        move |error: std::io::Error| {
-            let number = error.raw_os_error().unwrap_or(nix::libc::EIO);
-            (what, Errno::from_raw(number))
-        }
-    };
-    let at = |what| move |errno| (what, errno);
-    let dev = Path::new("/dev");
-    let gpus = gpus(dev);
-    let mut kept = Vec::new();
-    for name in KEPT {
-        let path = dev.join(name);
-        if path.is_dir() {
-            let folder = File::open(&path).map_err(io("opening a folder of /dev"))?;
-            let tree = sys::clone_tree(folder.as_fd()).map_err(at("keeping a mount of /dev"))?;
-            kept.push((path, tree));
-        }
+impl OwnDev {
+    /// Notes whether a task with these rights could create a device file for a disk of the host.
+    pub(super) fn guard_against(&mut self, rights: &Hardening) {
+        self.can_create = rights.capabilities.is_none_or(|c| c.bounding & MKNOD != 0);
     }
-    mount(
-        Some("allot-dev"),
-        dev,
-        Some("tmpfs"),
-        MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC,
-        Some("mode=755,size=64k"),
-    )
-    .map_err(at("mounting a /dev of its own"))?;
-    let filled = (|| {
+
+    /// Mounts it writable, with empty mount points.
+    pub(super) fn mount(&self) -> Result<(), Errno> {
+        let options = Some("mode=755,size=65536k");
+        mount(
+            Some("tmpfs"),
+            "/dev",
+            Some("tmpfs"),
+            MsFlags::MS_NOSUID,
+            options,
+        )?;
         let before = umask(Mode::empty());
-        let made = DEVICES.iter().try_for_each(|(name, major, minor)| {
-            let mode = Mode::from_bits_truncate(0o666);
-            mknod(
-                &dev.join(name),
-                SFlag::S_IFCHR,
-                mode,
-                makedev(*major, *minor),
-            )
-        });
-        let made = made.and_then(|()| {
-            gpus.iter().try_for_each(|(name, device)| {
-                let mode = Mode::from_bits_truncate(0o666);
-                mknod(&dev.join(name), SFlag::S_IFCHR, mode, *device)
-            })
-        });
+        let filled = self.fill();
         umask(before);
-        made.map_err(at("making a device"))?;
-        for (to, name) in LINKS {
-            symlink(to, dev.join(name)).map_err(io("making a link"))?;
+        if filled.is_err() {
+            let _ = umount2("/dev", MntFlags::MNT_DETACH);
         }
-        for (path, tree) in &kept {
-            fs::create_dir(path).map_err(io("making a folder"))?;
-            let place = File::open(path).map_err(io("opening a folder"))?;
-            sys::attach(tree.as_fd(), place.as_fd()).map_err(at("keeping a mount of /dev"))?;
-        }
-        // A bare machine has none, and a container with an image mounts its own there.
-        fs::create_dir_all(dev.join("shm")).map_err(io("making a folder"))?;
-        fs::create_dir(dev.join("pts")).map_err(io("making a folder"))?;
-        mount_terminals().map_err(at("mounting /dev/pts"))?;
-        // One file system for all containers: nobody writes there.
-        sys::restrict_path(c"/dev", Refuses::Writes).map_err(at("making /dev read-only"))
-    })();
-    if filled.is_err() {
-        let _ = umount2(dev, MntFlags::MNT_DETACH);
+        filled
     }
-    filled
+
+    /// Mounts it read-only over the current `/dev`, whose mounts it keeps.
+    pub(super) fn replace_shared(&self) -> Result<(), Errno> {
+        let take = |path: &'static str| -> Result<(&str, OwnedFd), Errno> {
+            let directory = File::open(path).map_err(number)?;
+            Ok((path, sys::clone_tree(directory.as_fd())?))
+        };
+        let present = MOUNTS.into_iter().filter(|path| Path::new(path).is_dir());
+        let kept: Vec<_> = present.map(take).collect::<Result<_, _>>()?;
+        self.mount()?;
+        for (path, tree) in kept {
+            sys::attach(tree.as_fd(), open_place(Path::new(path), true)?.as_fd())?;
+        }
+        sys::restrict_path(c"/dev", Refuses::Writes)
+    }
+
+    fn fill(&self) -> Result<(), Errno> {
+        let dev = Path::new("/dev");
+        let directory = |path: &Path| match nix::unistd::mkdir(path, mode(0o755)) {
+            Err(Errno::EEXIST) => Ok(()),
+            other => other,
+        };
+        MOUNTS.map(Path::new).into_iter().try_for_each(directory)?;
+        let standard = DEVICES
+            .iter()
+            .map(|(name, major, minor)| (dev.join(name), SFlag::S_IFCHR, makedev(*major, *minor)));
+        let requested = self.requested.iter().map(|device| {
+            let kind = match device.is_block {
+                true => SFlag::S_IFBLK,
+                false => SFlag::S_IFCHR,
+            };
+            (PathBuf::from(&device.path), kind, device.number)
+        });
+        for (path, kind, device) in requested.chain(standard) {
+            let above: Vec<&Path> = path.ancestors().skip(1).collect();
+            above.into_iter().rev().skip(2).try_for_each(directory)?;
+            match mknod(&path, kind, mode(0o666), device) {
+                Err(Errno::EEXIST) => continue,
+                other => other?,
+            }
+            if self.can_create {
+                // As a mount of its own, it still works once `/dev` is `nodev`.
+                let nothing: Option<&str> = None;
+                mount(Some(&path), &path, nothing, MsFlags::MS_BIND, nothing)?;
+            }
+        }
+        if self.can_create {
+            sys::restrict_path(c"/dev", Refuses::Powers)?;
+        }
+        for (to, name) in LINKS {
+            symlink(to, dev.join(name)).map_err(number)?;
+        }
+        Ok(())
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_gpu_is_a_device_of_that_name_and_nothing_else() {
-        if !nix::unistd::geteuid().is_root() {
-            return;
-        }
-        let folder = tempfile::tempdir().unwrap();
-        let gpu = makedev(195, 0);
-        for name in ["nvidia0", "sda"] {
-            let place = folder.path().join(name);
-            mknod(&place, SFlag::S_IFCHR, Mode::S_IRUSR, gpu).unwrap();
-        }
-        fs::create_dir(folder.path().join("nvidia-caps")).unwrap();
-        assert_eq!(gpus(folder.path()), [("nvidia0".to_owned(), gpu)]);
-    }
+const fn mode(bits: u32) -> Mode {
+    Mode::from_bits_truncate(bits)
 }

@@ -19,10 +19,12 @@ use nix::sched::{CloneFlags, unshare};
 
 use super::super::protocol::messages::Launch;
 use super::super::sys;
-use super::super::sys::{Refuses, Stage};
+use super::super::sys::{Hardening, Refuses, Stage};
+use super::cgroup_view::CgroupView;
+use super::cgroups::Group;
 use super::root::{RootFs, number};
 use super::spec::{IsolationSpec, Mounts, Target};
-use super::{Host, Isolate, id_mapped, namespaces, root, secret};
+use super::{Host, Isolate, id_mapped, namespaces, populate, root, secret};
 use crate::isolation::Isolator;
 
 /// Kernel settings that root could change without any capability: with them a task escapes its
@@ -100,6 +102,7 @@ impl Isolate for Filesystem {
                 .account_files
                 .as_deref()
                 .map(|path| OsStr::from_bytes(path).into()),
+            dev: None,
             root: None,
             taken_inside: false,
         };
@@ -110,7 +113,9 @@ impl Isolate for Filesystem {
                 .map(id_mapped::create)
                 .transpose()?;
             let user_namespace = spec.id_mapped.as_ref().map(AsFd::as_fd);
-            mounts.root = Some(RootFs::open(launch, root, user_namespace)?);
+            let mut root = RootFs::open(launch, root, user_namespace)?;
+            root.init_is_first = has_pids;
+            mounts.root = Some(root);
             // Its `/proc` and `/sys` come with it.
             mounts.own_proc = false;
             if !asked.is_some_and(|c| c.host_ipc) {
@@ -213,6 +218,22 @@ fn sandbox_path(launch: &Launch) -> &Path {
 }
 
 impl Mounts {
+    /// Adds what depends on the other isolators' results.
+    pub(super) fn complete(
+        &mut self,
+        rights: &Hardening,
+        view: &CgroupView,
+        group: Option<&Group>,
+    ) {
+        if let Some(root) = &mut self.root {
+            root.cgroups = Some(view.with(group));
+        }
+        let of_image = self.root.as_mut().and_then(|root| root.dev.as_mut());
+        if let Some(dev) = of_image.or(self.dev.as_mut()) {
+            dev.guard_against(rights);
+        }
+    }
+
     /// Takes what the launcher could only open; called by the init in its own mount namespace, before
     /// anything in it has changed.
     ///
@@ -269,6 +290,9 @@ impl Mounts {
     /// The stage and the kernel's reason.
     pub(in super::super) fn put_up_own(&self) -> Result<(), (Stage, Errno)> {
         let at = |stage| move |errno| (stage, errno);
+        if let Some(dev) = &self.dev {
+            dev.replace_shared().map_err(at(Stage::Devices))?;
+        }
         if let Some(bytes) = self.shm_bytes {
             let owner = self.root.as_ref().and_then(RootFs::owner);
             let mounted = sys::with_file_owner(owner, || own_shm(bytes));
@@ -278,6 +302,12 @@ impl Mounts {
         }
         if let Some(tmp) = &self.tmp {
             tmp.put_up().map_err(at(Stage::Mount))?;
+        }
+        // Before any volume hides a part of the image.
+        for volume in &self.volumes {
+            if let (Some(directory), Target::Image(path)) = (&volume.populate, &volume.target) {
+                populate::if_empty(directory.as_fd(), path).map_err(at(Stage::Populate))?;
+            }
         }
         let own_devices = self
             .root
@@ -316,7 +346,7 @@ impl Mounts {
     /// What an init has to do in the same way for every container that it serves; `None` where a
     /// container has mounts that no other has.
     pub(in super::super) fn shape(&self) -> Option<Shape> {
-        let is_plain = self.volumes.is_empty() && self.root.is_none();
+        let is_plain = self.volumes.is_empty() && self.root.is_none() && self.dev.is_none();
         is_plain.then_some(Shape {
             own_proc: self.own_proc,
             protect_proc: self.protect_proc,

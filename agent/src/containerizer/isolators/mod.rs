@@ -13,6 +13,8 @@
 //! - [`capabilities`], [`nnp`], [`seccomp`] with its [`filter`], [`rlimits`]: what a task loses
 //!   before it runs.
 //! - [`id_mapped`]: the user namespace of an image; [`masks`]: what it hides of `/proc` and `/sys`.
+//! - For an image: [`cgroup_view`] is its `/sys/fs/cgroup`, [`populate`] fills its empty volumes,
+//!   [`tmpfs`] mounts its in-memory file systems, and [`hooks`] runs the hooks of its GPUs.
 //! - `resize`: what of it changes while a container runs.
 //! - [`rootless`]: images, networks and names where the agent is not root.
 //!
@@ -22,6 +24,7 @@
 mod alarm;
 mod blkio;
 mod capabilities;
+mod cgroup_view;
 pub(super) mod cgroups;
 mod controller;
 mod cpu;
@@ -31,12 +34,14 @@ mod filesystem;
 mod filter;
 mod freezer;
 mod hierarchy;
+mod hooks;
 mod id_mapped;
 mod masks;
 mod memory;
 mod namespaces;
 mod nnp;
 mod pids;
+mod populate;
 mod resize;
 mod rlimits;
 mod root;
@@ -45,6 +50,7 @@ mod seccomp;
 mod secret;
 mod spares;
 mod spec;
+mod tmpfs;
 mod volumes;
 
 use std::collections::BTreeSet;
@@ -57,6 +63,7 @@ use super::sys::Hardening;
 use crate::isolation::Isolator;
 use alarm::Above;
 pub(super) use alarm::Alarm;
+use cgroup_view::CgroupView;
 use cgroups::{Cgroups, Group};
 use controller::Setting;
 pub(super) use filesystem::{Shape, see_own_processes};
@@ -117,6 +124,7 @@ pub(super) struct Isolators {
     host: Host,
     active: Vec<Box<dyn Isolate>>,
     above: Above,
+    cgroup_view: CgroupView,
     /// Why such containers cannot be had.
     rootless: Result<Rootless, String>,
 }
@@ -131,6 +139,7 @@ impl Isolators {
             },
             active: Vec::new(),
             above: Above::default(),
+            cgroup_view: CgroupView::default(),
             rootless: Err("it is not set up yet".to_owned()),
         }
     }
@@ -174,6 +183,7 @@ impl Isolators {
             host,
             active,
             above: Above::default(),
+            cgroup_view: CgroupView::of_host(),
             rootless,
         };
         (isolators, found)
@@ -187,7 +197,7 @@ impl Isolators {
         &mut self,
         launch: &Launch,
     ) -> Result<(IsolationSpec, Option<Group>), String> {
-        let mut spec = IsolationSpec::default();
+        let mut spec = IsolationSpec::of(launch);
         self.rootless(launch)?
             .map_or(Ok(()), |rootless| rootless.isolate(launch, &mut spec))?;
         for isolator in &mut self.active {
@@ -195,6 +205,9 @@ impl Isolators {
         }
         self.refuse_what_nobody_gives(launch)?;
         let group = self.host.cgroups.create(&launch.name, &spec)?;
+        if let Some(mounts) = &mut spec.mounts {
+            mounts.complete(&spec.hardening, &self.cgroup_view, group.as_ref());
+        }
         Ok((spec, group))
     }
 
@@ -203,7 +216,7 @@ impl Isolators {
     /// # Errors
     /// A sentence.
     pub(super) fn enter(&mut self, launch: &Launch) -> Result<Hardening, String> {
-        let mut spec = IsolationSpec::default();
+        let mut spec = IsolationSpec::of(launch);
         self.rootless(launch)?
             .map_or(Ok(()), |rootless| rootless.enter(launch, &mut spec))?;
         for isolator in &mut self.active {
@@ -274,8 +287,11 @@ impl Isolators {
         let own_name = own_name.map(|_| ("a host name of its own", Isolator::NamespacesUts));
         let image = launch.root.as_ref();
         let image = image.map(|_| ("an image", Isolator::FilesystemLinux));
+        let sysctls = launch.root.iter().flat_map(|root| &root.sysctls);
+        let ipc = sysctls.filter(|sysctl| !sysctl.name.starts_with("net."));
+        let ipc = ipc.map(|_| ("an IPC sysctl", Isolator::NamespacesIpc));
         let confinement = launch.confinement.iter().flat_map(|c| c.wishes());
-        for (wish, isolator) in confinement.chain(own_name).chain(image) {
+        for (wish, isolator) in confinement.chain(own_name).chain(image).chain(ipc) {
             let otherwise = launch.rootless.is_some() && Rootless::stands_for(isolator);
             if !self.has(isolator) && !otherwise {
                 return Err(isolator.lacks(wish));
@@ -299,7 +315,9 @@ fn make(isolator: Isolator, set_up: &SetUp) -> Option<Box<dyn Isolate>> {
         Isolator::FilesystemLinux => Box::new(filesystem::Filesystem::new(set_up.own_tmp)),
         Isolator::LinuxDevices => Box::new(devices::Devices),
         Isolator::LinuxCapabilities => Box::new(capabilities::Capabilities::new(set_up)),
-        Isolator::LinuxNnp => Box::new(nnp::NoNewPrivileges),
+        Isolator::LinuxNnp => Box::new(nnp::NoNewPrivileges {
+            exempts_images: set_up.allow_privilege_escalation,
+        }),
         Isolator::LinuxSeccomp => Box::new(seccomp::Seccomp::default()),
         Isolator::PosixRlimits => Box::new(rlimits::Rlimits),
         Isolator::VolumeHostPath | Isolator::VolumeSandboxPath => {

@@ -49,8 +49,8 @@ impl Isolate for Namespace {
     fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
         let shared = match self.isolator {
             Isolator::NamespacesIpc => launch.confinement.as_ref().is_some_and(|c| c.host_ipc),
-            // That of its pod, which is there already.
-            Isolator::NamespacesPid => launch.pod.is_some(),
+            // That of its pod or the host's, which is there already.
+            Isolator::NamespacesPid => launch.pod.is_some() || launch.has_host_pid(),
             _ => false,
         };
         if !shared {

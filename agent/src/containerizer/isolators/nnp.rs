@@ -8,7 +8,10 @@ use crate::isolation::Isolator;
 use nix::sched::CloneFlags;
 
 #[derive(Debug)]
-pub(super) struct NoNewPrivileges;
+pub(super) struct NoNewPrivileges {
+    /// Containers with an image are exempt, unless they ask not to be.
+    pub(super) exempts_images: bool,
+}
 
 impl Isolate for NoNewPrivileges {
     fn isolator(&self) -> Isolator {
@@ -19,11 +22,15 @@ impl Isolate for NoNewPrivileges {
         let trial = || sys::try_filter(None).map_or_else(|errno| errno as i32, |()| 0);
         namespaces::try_once(CloneFlags::empty(), trial)
             .map_err(|_| "the kernel knows no no_new_privs".to_owned())?;
-        Ok("set-user-id programs give no rights".to_owned())
+        let except = match self.exempts_images {
+            true => ", except in images",
+            false => "",
+        };
+        Ok(format!("set-user-id programs give no rights{except}"))
     }
 
-    fn isolate(&mut self, _launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
-        spec.hardening.no_new_privs = true;
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+        spec.hardening.no_new_privs |= !(self.exempts_images && launch.is_in_image());
         Ok(())
     }
 

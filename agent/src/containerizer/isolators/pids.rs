@@ -19,7 +19,9 @@ impl Isolate for Pids {
     }
 
     fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
-        spec.settings.push(Setting::Processes(launch.pids_max));
+        let asked = launch.confinement.as_ref().and_then(|c| c.pids_limit);
+        let limit = launch.pids_max.min(asked.unwrap_or(u64::MAX));
+        spec.settings.push(Setting::Processes(limit));
         Ok(())
     }
 }

@@ -4,11 +4,12 @@
 //! gone from then on, so that every path below, through whatever links the image has, ends inside.
 //! What comes from the machine (the sandbox, devices, a few files of `/etc`) was opened before.
 
+use std::cell::OnceCell;
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use allotment_images::layer::Rights;
@@ -21,8 +22,11 @@ use super::super::protocol::id_map::IdMap;
 use super::super::protocol::messages::{Launch, Root};
 use super::super::sys;
 use super::super::sys::{Refuses, Stage};
+use super::cgroup_view::{CgroupView, Opened};
+use super::devices::OwnDev;
+use super::hooks::HostMounts;
+use super::tmpfs::mount_tmpfs;
 use super::{devices, id_mapped, masks};
-use crate::core::docker::Tmpfs;
 use crate::core::image::SANDBOX;
 
 /// Files that the agent writes for each container, in a folder of the same name as theirs.
@@ -42,6 +46,14 @@ pub(super) struct RootFs {
     /// Set if its host user is not root, with an id-mapped mount of the layers.
     id_mapped: Option<(IdMap, OwnedFd)>,
     host_ipc: bool,
+    /// Its own `/dev`; `None`: the launcher's.
+    pub(super) dev: Option<OwnDev>,
+    /// What it sees in `/sys/fs/cgroup` if the agent is root.
+    pub(super) cgroups: Option<CgroupView>,
+    /// Its init is process 1.
+    pub(super) init_is_first: bool,
+    /// Set once it is entered, if it has hooks.
+    host_mounts: OnceCell<HostMounts>,
 }
 
 impl RootFs {
@@ -61,9 +73,8 @@ impl RootFs {
             Some(_) => Rights::User,
             None => Rights::Root,
         };
-        // Programs read their own limits in `/sys/fs/cgroup`.
         let kernels: &[(&str, Option<Refuses>)] = match rights {
-            Rights::Root => &[("/dev", None), ("/sys/fs/cgroup", Some(Refuses::Writes))],
+            Rights::Root => &[("/dev", None)],
             // Only who has all of a machine's processes and networks may mount new ones of these.
             Rights::User => &[
                 ("/proc", None),
@@ -71,8 +82,13 @@ impl RootFs {
                 ("/dev", None),
             ],
         };
-        let own = OWN_FILES.map(|file| (folder.join(file), format!("/{file}"), None));
-        let kernels = kernels.iter().filter(|(path, _)| Path::new(path).is_dir());
+        let refuses = root.read_only.then_some(Refuses::Writes);
+        let own = OWN_FILES.map(|file| (folder.join(file), format!("/{file}"), refuses));
+        let host_ipc = launch.confinement.as_ref().is_some_and(|c| c.host_ipc);
+        let of_ipc = [("/dev/shm", None)];
+        let of_ipc = of_ipc.iter().filter(|_| host_ipc && rights == Rights::Root);
+        let kernels = kernels.iter().chain(of_ipc);
+        let kernels = kernels.filter(|(path, _)| Path::new(path).is_dir());
         let wanted = kernels
             .map(|(path, refuses)| (PathBuf::from(path), (*path).to_owned(), *refuses))
             .chain([(sandbox.to_owned(), SANDBOX.to_owned(), None)])
@@ -100,12 +116,23 @@ impl RootFs {
         };
         Ok(Self {
             id_mapped,
-            host_ipc: launch.confinement.as_ref().is_some_and(|c| c.host_ipc),
+            host_ipc,
             root: root.clone(),
             working_dir: launch.working_dir.as_ref().map(PathBuf::from),
             trees,
             rights,
+            dev: None,
+            cgroups: None,
+            init_is_first: false,
+            host_mounts: OnceCell::new(),
         })
+    }
+
+    /// Replaces the launcher's `/dev`.
+    pub(super) fn use_dev(&mut self, dev: OwnDev) {
+        self.trees
+            .retain(|(_, place, _)| place != Path::new("/dev"));
+        self.dev = Some(dev);
     }
 
     /// Takes what could only be opened before.
@@ -126,8 +153,19 @@ impl RootFs {
     /// The stage and the kernel's reason.
     pub(super) fn enter(&self) -> Result<(), (Stage, Errno)> {
         let at = |errno| (Stage::Root, errno);
+        if !self.root.hooks.is_empty() {
+            let _ = self.host_mounts.set(HostMounts::keep().map_err(at)?);
+        }
+        let cgroups = self.cgroups.as_ref();
+        let cgroups = cgroups.filter(|_| self.rights == Rights::Root);
+        let cgroups = cgroups.map(CgroupView::open).transpose().map_err(at)?;
         self.change().map_err(at)?;
-        sys::with_file_owner(self.owner(), || self.populate()).map_err(at)?
+        sys::with_file_owner(self.owner(), || self.populate(cgroups.as_ref())).map_err(at)??;
+        for sysctl in &self.root.sysctls {
+            let path = Path::new("/proc/sys").join(sysctl.name.replace('.', "/"));
+            fs::write(path, &sysctl.value).map_err(|error| (Stage::Sysctl, number(error)))?;
+        }
+        Ok(())
     }
 
     /// The host ids of the container's root, if they are not the init's.
@@ -140,7 +178,8 @@ impl RootFs {
     pub(super) fn own_devices(&self) -> Vec<u64> {
         let tmpfs = self.root.tmpfs.iter().map(|tmpfs| tmpfs.path.as_str());
         let shm = (!self.host_ipc).then_some("/dev/shm");
-        let places = tmpfs.chain(shm).chain(["/"]);
+        let dev = self.dev.as_ref().map(|_| "/dev");
+        let places = tmpfs.chain(shm).chain(dev).chain(["/"]);
         places
             .filter_map(|place| Some(fs::metadata(place).ok()?.dev()))
             .collect()
@@ -165,7 +204,7 @@ impl RootFs {
     }
 
     /// Mounts what every container has in its new root.
-    fn populate(&self) -> Result<(), (Stage, Errno)> {
+    fn populate(&self, cgroups: Option<&Opened<'_>>) -> Result<(), (Stage, Errno)> {
         let at = |errno| (Stage::Root, errno);
         let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         let nothing: Option<&str> = None;
@@ -186,6 +225,10 @@ impl RootFs {
             let read_only = quiet | MsFlags::MS_RDONLY;
             mount(Some("sysfs"), "/sys", Some("sysfs"), read_only, nothing).map_err(at)?;
         }
+        cgroups.map(Opened::mount).transpose().map_err(at)?;
+        if let Some(dev) = &self.dev {
+            dev.mount().map_err(|errno| (Stage::Devices, errno))?;
+        }
         for (tree, place, _) in &self.trees {
             let place =
                 open_place(place, super::volumes::is_directory(tree.as_fd())).map_err(at)?;
@@ -194,7 +237,8 @@ impl RootFs {
         if Path::new("/dev/pts").is_dir() {
             devices::mount_terminals().map_err(at)?;
         }
-        if !self.host_ipc && Path::new("/dev/mqueue").is_dir() {
+        let may_mount_queues = !self.host_ipc || self.rights == Rights::Root;
+        if may_mount_queues && Path::new("/dev/mqueue").is_dir() {
             mount(
                 Some("mqueue"),
                 "/dev/mqueue",
@@ -209,6 +253,10 @@ impl RootFs {
         for tmpfs in &self.root.tmpfs {
             mount_tmpfs(tmpfs, id_map).map_err(at)?;
         }
+        for directory in &self.root.directories {
+            // The image may have a file there.
+            let _ = make_dir(Path::new(directory));
+        }
         if let Some(folder) = &self.working_dir {
             make_dir(folder).map_err(|errno| (Stage::WorkingDir, errno))?;
         }
@@ -219,6 +267,14 @@ impl RootFs {
     pub(super) fn close(&self) -> Result<(), (Stage, Errno)> {
         if self.id_mapped.is_some() && !self.has_sandbox_in_place() {
             return Err((Stage::Sandbox, Errno::EBUSY));
+        }
+        if let Some(host) = self.host_mounts.get() {
+            let layers_dir = Path::new(OsStr::from_bytes(&self.root.layers_dir));
+            let ran = host.run(&self.root.hooks, &layers_dir.join(&self.root.folder));
+            ran.map_err(|errno| (Stage::Hook, errno))?;
+        }
+        if self.init_is_first {
+            link_main_streams().map_err(|errno| (Stage::Mount, errno))?;
         }
         if self.root.read_only {
             sys::restrict_path(c"/", Refuses::Writes).map_err(|errno| (Stage::Root, errno))?;
@@ -271,6 +327,27 @@ impl RootFs {
         umount2(".", MntFlags::MNT_DETACH)?;
         chdir("/")
     }
+}
+
+/// Makes `/proc/1/fd/N` the streams of the next process, which is the main one. Under Docker that is
+/// process 1, and cron jobs and health checks write their logs there.
+fn link_main_streams() -> Result<(), Errno> {
+    let load = fs::read_to_string("/proc/loadavg").map_err(number)?;
+    let last = load.split_whitespace().last();
+    let last: u32 = last.and_then(|pid| pid.parse().ok()).ok_or(Errno::EINVAL)?;
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    mount(
+        Some("tmpfs"),
+        "/proc/1/fd",
+        Some("tmpfs"),
+        flags,
+        Some("mode=555,size=4k"),
+    )?;
+    for fd in 0..3 {
+        let main = format!("/proc/{}/fd/{fd}", last + 1);
+        symlink(main, format!("/proc/1/fd/{fd}")).map_err(number)?;
+    }
+    sys::restrict_path(c"/proc/1/fd", Refuses::Writes)
 }
 
 fn restricted(tree: OwnedFd, refuses: Option<Refuses>) -> Result<OwnedFd, Errno> {
@@ -326,40 +403,4 @@ pub(super) fn open_place(path: &Path, directory: bool) -> Result<OwnedFd, Errno>
 
 pub(super) fn number(error: std::io::Error) -> Errno {
     Errno::from_raw(error.raw_os_error().unwrap_or(nix::libc::EIO))
-}
-
-/// A tmpfs option as the init must pass it: `uid=` and `gid=` take host ids.
-fn with_host_id(option: &str, id_map: Option<&IdMap>) -> Option<String> {
-    let (key, mapping, id) = match (option.split_once('='), id_map) {
-        (Some(("uid", id)), Some(id_map)) => ("uid", id_map.uids, id),
-        (Some(("gid", id)), Some(id_map)) => ("gid", id_map.gids, id),
-        _ => return Some(option.to_owned()),
-    };
-    Some(format!("{key}={}", mapping.host_id(id.parse().ok()?)?))
-}
-
-/// `size=64m,noexec`, as `docker run --tmpfs` takes it.
-fn mount_tmpfs(tmpfs: &Tmpfs, id_map: Option<&IdMap>) -> Result<(), Errno> {
-    let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    let mut data = Vec::new();
-    for option in tmpfs.options.split(',').filter(|option| !option.is_empty()) {
-        match option {
-            "ro" => flags |= MsFlags::MS_RDONLY,
-            "exec" => flags -= MsFlags::MS_NOEXEC,
-            "rw" | "noexec" | "nosuid" | "nodev" => {}
-            other => data.push(with_host_id(other, id_map).ok_or(Errno::EINVAL)?),
-        }
-    }
-    if !data.iter().any(|option| option.starts_with("mode=")) {
-        data.push("mode=1777".to_owned());
-    }
-    make_dir(Path::new(&tmpfs.path))?;
-    let data = data.join(",");
-    mount(
-        Some("tmpfs"),
-        tmpfs.path.as_str(),
-        Some("tmpfs"),
-        flags,
-        Some(data.as_str()),
-    )
 }

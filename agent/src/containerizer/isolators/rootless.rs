@@ -112,6 +112,7 @@ impl Rootless {
             tmp: None,
             volumes: Vec::new(),
             account_files: None,
+            dev: None,
             root,
             taken_inside: true,
         });

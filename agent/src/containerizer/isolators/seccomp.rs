@@ -169,8 +169,8 @@ impl Isolate for Seccomp {
         let one_user = launch.rootless.as_ref().is_some_and(|user| user.uid == 0);
         let mark = if one_user { ONE_USER } else { 0 };
         spec.hardening.seccomp = Some(self.filter(capabilities & !ONE_USER | mark)?);
-        // A filter may only be installed by who can gain nothing by it.
-        spec.hardening.no_new_privs = true;
+        // Without root, a filter may only be installed by who can gain nothing by it.
+        spec.hardening.no_new_privs |= !nix::unistd::geteuid().is_root();
         Ok(())
     }
 

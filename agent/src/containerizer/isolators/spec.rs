@@ -5,8 +5,10 @@ use std::path::PathBuf;
 
 use nix::sched::CloneFlags;
 
+use super::super::protocol::messages::Launch;
 use super::super::sys::{Hardening, Refuses};
 use super::controller::Setting;
+use super::devices::OwnDev;
 use super::filesystem::OwnTmp;
 use super::root::RootFs;
 use super::rootless::UserNamespace;
@@ -30,6 +32,16 @@ pub(in super::super) struct IsolationSpec {
     pub(in super::super) user_namespace: Option<UserNamespace>,
     /// The user namespace that its task enters, for an image whose host user is not root.
     pub(in super::super) id_mapped: Option<OwnedFd>,
+}
+
+impl IsolationSpec {
+    /// What a container has before any isolator adds to it.
+    pub(super) fn of(launch: &Launch) -> Self {
+        let mut spec = Self::default();
+        let asked = launch.confinement.as_ref();
+        spec.hardening.no_new_privs = asked.is_some_and(|c| c.no_new_privileges);
+        spec
+    }
 }
 
 impl Default for IsolationSpec {
@@ -57,6 +69,8 @@ pub(in super::super) struct Mounts {
     pub(super) volumes: Vec<Mounted>,
     /// A directory whose `passwd` and `group` replace those in `/etc`.
     pub(super) account_files: Option<PathBuf>,
+    /// Set if it gets a `/dev` of its own and has no image.
+    pub(super) dev: Option<OwnDev>,
     /// Set for a container with an image.
     pub(super) root: Option<RootFs>,
     /// The launcher may open what is mounted, but not take it: the container's init does.
@@ -72,6 +86,8 @@ pub(super) struct Mounted {
     pub(super) refuses: Refuses,
     /// The tree is a file system in memory with one file, which is the volume.
     pub(super) is_secret: bool,
+    /// Its directory, writable, if it is to receive the image's files.
+    pub(super) populate: Option<OwnedFd>,
 }
 
 /// Where a volume goes.

@@ -50,7 +50,9 @@ impl Volumes {
             Some(Source::Sandbox(_) | Source::Parent(_) | Source::Persistent(_)) => {
                 self.isolator == Isolator::VolumeSandboxPath
             }
-            Some(Source::Secret(_)) => self.isolator == Isolator::VolumeSandboxPath,
+            Some(Source::Secret(_) | Source::Named(_) | Source::Driver(_)) => {
+                self.isolator == Isolator::VolumeSandboxPath
+            }
             None => false,
         }
     }
@@ -112,6 +114,8 @@ impl Volumes {
         } else {
             Refuses::Powers
         };
+        let populate = volume.populate.then(|| source.try_clone()).transpose();
+        let populate = populate.map_err(|error| format!("{}: {error}", path.display()))?;
         let tree = if is_secret || taken_inside {
             source
         } else {
@@ -126,6 +130,7 @@ impl Volumes {
             target,
             refuses,
             is_secret,
+            populate,
         });
         // What lies deeper is mounted later.
         mounts.volumes.sort_by_key(|mounted| mounted.target.depth());
@@ -164,11 +169,24 @@ impl Volumes {
                 })?;
                 Ok((opened, path.to_owned()))
             }
-            Some(Source::Secret(_)) | None => Err("a volume comes from nowhere".to_owned()),
+            Some(Source::Driver(path)) => {
+                let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC);
+                let opened = openat2(AT_FDCWD, path.as_str(), how).map_err(|errno| {
+                    format!(
+                        "cannot open {path} of the GPU's CDI specification: {}; generate the \
+                         specification again after a driver update",
+                        errno.desc()
+                    )
+                })?;
+                Ok((opened, path.into()))
+            }
+            Some(Source::Secret(_) | Source::Named(_)) | None => {
+                Err("a volume comes from nowhere".to_owned())
+            }
         }
     }
 
-    /// Below the allowed directory, the path is opened as `user`.
+    /// Below the allowed directory, the path is opened as `user`, who creates it if it is missing.
     fn open_host(
         &self,
         path: &Path,
@@ -199,7 +217,7 @@ impl Volumes {
                 )
             })?;
         let opened = folder(root)
-            .and_then(|root| sys::with_fs_user(user, || open_below(root.as_fd(), below))?);
+            .and_then(|root| sys::with_fs_user(user, || open_or_make(root.as_fd(), below))?);
         let opened = opened.map_err(|errno| match errno {
             Errno::EXDEV | Errno::ELOOP => format!(
                 "the host path {} leads out of {}, which is what tasks may mount from",
@@ -207,8 +225,8 @@ impl Volumes {
                 root.display()
             ),
             Errno::EACCES => format!(
-                "the task's host user has no permission to open the host path {}; change the \
-                 permissions of the directories above it, or choose another host user",
+                "the task's host user has no permission to open or create the host path {}; \
+                 change the permissions of the directories above it, or choose another host user",
                 path.display()
             ),
             other => format!("the host path {}: {}", path.display(), other.desc()),
@@ -317,6 +335,26 @@ fn open_below(root: BorrowedFd<'_>, path: &Path) -> Result<OwnedFd, Errno> {
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS;
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
     openat2(root, path, OpenHow::new().flags(flags).resolve(resolve))
+}
+
+/// The same, but missing directories are created, as under Docker.
+fn open_or_make(root: BorrowedFd<'_>, path: &Path) -> Result<OwnedFd, Errno> {
+    for above in path.ancestors() {
+        let opened = match open_below(root, above) {
+            Err(Errno::ENOENT) => continue,
+            other => other?,
+        };
+        let missing = path.strip_prefix(above).map_err(|_| Errno::EINVAL)?;
+        if missing.as_os_str().is_empty() {
+            return Ok(opened);
+        }
+        // A new directory in a cgroup hierarchy would be a new cgroup.
+        if is_kernels(opened.as_fd()) {
+            break;
+        }
+        return make_below(opened.as_fd(), missing, true, Owner(None));
+    }
+    Err(Errno::ENOENT)
 }
 
 /// Makes a path step by step and follows no link; folders, and a file at its end unless
@@ -481,12 +519,14 @@ mod tests {
         fs::create_dir(open.join("in")).unwrap();
         symlink("in", open.join("link")).unwrap();
         let volumes = volumes(&[&open]);
-        for good in ["", "in", "link"] {
+        for good in ["", "in", "link", "link/new/deep"] {
             volumes.open_host(&open.join(good), None).unwrap();
         }
+        assert!(open.join("in/new/deep").is_dir());
         for (bad, why) in [
             (open.join("out"), "leads out of"),
             (open.join("etc"), "leads out of"),
+            (open.join("out/new"), "leads out of"),
             (folder.path().join("closed"), "--host-path-volumes"),
             (PathBuf::from("/etc"), "--host-path-volumes"),
         ] {
@@ -510,6 +550,7 @@ mod tests {
         let mut volume = Volume {
             container_path: "deep/data".to_owned(),
             read_only: false,
+            populate: false,
             source: Some(Source::Sandbox("kept".to_owned())),
         };
         let volumes = volumes(&[]);

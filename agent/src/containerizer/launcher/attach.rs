@@ -35,11 +35,14 @@ impl Launcher {
             .ok()
             .filter(|_| container.can_be_entered())?;
         let root = File::open(format!("/proc/{}/root", container.init)).ok()?;
-        // A volume may cover `/dev`, so no link may lead out of the container.
+        // A volume may cover `/dev`, so no link may lead out of the container. A task can replace
+        // `/dev/ptmx` in an image, but not this one.
         let how = OpenHow::new()
             .flags(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-        let terminal = is_alive(&handle).then(|| openat2(&root, "dev/ptmx", how))?;
+        let terminal = is_alive(&handle).then(|| openat2(&root, "dev/pts/ptmx", how))?;
+        // The host's own is closed to ordinary users.
+        let terminal = terminal.or_else(|_| openat2(&root, "dev/ptmx", how));
         terminal.ok().filter(|terminal| sys::is_terminal(terminal))
     }
 

@@ -34,7 +34,6 @@ use super::super::sys::Fork;
 use super::Launcher;
 use super::container::Container;
 use super::start::Begun;
-use crate::core::image::SANDBOX;
 
 /// How many retries before an exec init that does not end is killed.
 const CLOSE_RETRIES: u32 = 40;
@@ -276,7 +275,7 @@ impl Launcher {
             Some(_) => Some(self.user_namespace_around(container_uuid).ok_or(ENDING)?),
             None => None,
         };
-        let is_on_host = !launch.directory.starts_with(SANDBOX.as_bytes());
+        let is_on_host = !launch.is_in_image();
         let task = task.entering(user_namespace).refusing_links(is_on_host);
         Ok(ExecInit {
             uuid,

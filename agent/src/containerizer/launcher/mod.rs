@@ -405,10 +405,11 @@ impl Launcher {
         }
     }
 
+    /// The init is asked and not killed, because it still has to write the task's last output.
     pub(super) fn destroy(&mut self, id: u64) {
         if let Some(container) = self.containers.get_mut(&id) {
             container.destroying.get_or_insert(0);
-            let _ = container.signal(destroy_signal(container.pid_namespace));
+            let _ = container.signal(DESTROY);
         }
     }
 
@@ -443,12 +444,12 @@ impl Launcher {
         for container in self.containers.values_mut() {
             if let Some(retries) = &mut container.destroying {
                 *retries += 1;
-                // An init in plain mode that cannot be reached (stuck in an exec on a dead
+                // An init that cannot be reached (stuck in an exec on a dead
                 // network file system) goes first; its orphans come to us.
                 let signal = if *retries > DESTROY_RETRIES {
                     Signal::SIGKILL
                 } else {
-                    destroy_signal(container.pid_namespace)
+                    DESTROY
                 };
                 let _ = container.signal(signal);
             }
@@ -483,14 +484,5 @@ impl Launcher {
             let mut event = EpollEvent::new(interest, TOKEN_SOCKET);
             let _ = self.epoll.modify(&self.socket, &mut event);
         }
-    }
-}
-
-/// With the first process of a pid namespace, all others die, surely and at once.
-const fn destroy_signal(pid_namespace: bool) -> Signal {
-    if pid_namespace {
-        Signal::SIGKILL
-    } else {
-        DESTROY
     }
 }

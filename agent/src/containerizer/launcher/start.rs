@@ -75,6 +75,7 @@ impl Launcher {
             init,
             uuid,
             pid_namespace: self.isolators.pid_namespaces()
+                && !launch.has_host_pid()
                 && shared_pid.is_none()
                 && beside.is_none(),
             shared_pid,
@@ -137,7 +138,7 @@ impl Launcher {
             Some(shared_pid) => Some(self.shared_pid(shared_pid)?),
             None => None,
         };
-        let pid_namespace = self.isolators.pid_namespaces() && shared_pid.is_none();
+        let pid_namespace = isolation.namespaces.contains(CloneFlags::CLONE_NEWPID);
         let (shared_process, shared_pid) = shared_pid.unzip();
         let entrances = match (group, &launch.root) {
             // The files of groups are not where they were, under an image.

@@ -3,9 +3,11 @@
 
 use prost::Message;
 
+use super::device::{Device, Hook};
 use super::id_map::IdMap;
 use crate::core::Confinement;
-use crate::core::docker::Tmpfs;
+use crate::core::docker::{Sysctl, Tmpfs};
+use crate::core::image::SANDBOX;
 
 /// The largest message either side accepts, in bytes: that of the whole wire.
 const LEN_MAX: usize = allotment_proto::MESSAGE_LEN_MAX;
@@ -86,6 +88,9 @@ pub(in super::super) struct SetUp {
     /// Every container has a `/tmp` of its own.
     #[prost(bool, tag = "13")]
     pub(in super::super) own_tmp: bool,
+    /// Set-user-id programs and file capabilities work in images.
+    #[prost(bool, tag = "14")]
+    pub(in super::super) allow_privilege_escalation: bool,
     /// The folder of the journal.
     #[prost(bytes = "vec", tag = "10")]
     pub(in super::super) journal: Vec<u8>,
@@ -154,7 +159,7 @@ pub(in super::super) struct Launch {
     /// its order comes its sandbox, open, for its stdout and stderr to be made in.
     #[prost(uint64, optional, tag = "14")]
     pub(in super::super) beside: Option<u64>,
-    /// Absent: the task writes into its files itself, as much as it likes.
+    /// Absent: its output is not rotated.
     #[prost(message, optional, tag = "20")]
     pub(in super::super) logs: Option<Logs>,
     /// Its root file system; absent: the machine's.
@@ -180,9 +185,22 @@ pub(in super::super) struct Launch {
     /// A directory whose `passwd` and `group` replace those in `/etc`, for a dynamic account.
     #[prost(bytes = "vec", optional, tag = "28")]
     pub(in super::super) account_files: Option<Vec<u8>>,
+    /// The devices that it gets besides the standard ones.
+    #[prost(message, repeated, tag = "29")]
+    pub(in super::super) devices: Vec<Device>,
 }
 
 impl Launch {
+    /// Whether it has an image, or is a further program in a container that has one.
+    pub(in super::super) fn is_in_image(&self) -> bool {
+        self.root.is_some() || self.directory.starts_with(SANDBOX.as_bytes())
+    }
+
+    /// Whether it shares the host's PID namespace.
+    pub(in super::super) fn has_host_pid(&self) -> bool {
+        self.confinement.as_ref().is_some_and(|c| c.host_pid)
+    }
+
     /// The uid, gid and groups with which it accesses the host; `None`: the launcher's own.
     pub(in super::super) fn host_user(&self) -> Option<(u32, u32, Vec<u32>)> {
         match (&self.id_map, &self.user) {
@@ -247,6 +265,14 @@ pub(in super::super) struct Root {
     pub(in super::super) read_only: bool,
     #[prost(message, repeated, tag = "5")]
     pub(in super::super) tmpfs: Vec<Tmpfs>,
+    #[prost(message, repeated, tag = "6")]
+    pub(in super::super) sysctls: Vec<Sysctl>,
+    /// Created if they are missing.
+    #[prost(string, repeated, tag = "8")]
+    pub(in super::super) directories: Vec<String>,
+    /// Run in order, once everything is mounted.
+    #[prost(message, repeated, tag = "7")]
+    pub(in super::super) hooks: Vec<Hook>,
 }
 
 /// The next container of an init. With its bytes come the journal, the launcher's lock and, for a

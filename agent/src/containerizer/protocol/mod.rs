@@ -4,6 +4,7 @@
 //! - `id_map`: host ids for the users of an image.
 //! - `journal`: what the next launcher must know. `plan`: from an order to what the kernel is asked.
 
+pub(super) mod device;
 pub(super) mod id_map;
 pub(super) mod journal;
 pub(super) mod messages;

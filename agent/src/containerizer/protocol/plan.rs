@@ -15,8 +15,9 @@ pub(in super::super) fn task_plan(
     cgroups: Vec<Entrance>,
     open_files: (u64, u64),
     die_with_init: bool,
-    hardening: Hardening,
+    mut hardening: Hardening,
 ) -> Result<TaskPlan, String> {
+    hardening.cgroup_namespace = launch.is_in_image();
     let text = |what: &str, bytes: &[u8]| {
         CString::new(bytes).map_err(|_| format!("{what} holds a NUL byte; remove it"))
     };
@@ -164,6 +165,23 @@ pub(in super::super) fn failure_message(program: &Program, stage: i32, errno: i3
         ),
         Some(Stage::Output) => format!(
             "cannot open stdout and stderr in the sandbox: {why}; free space on the agent's disk"
+        ),
+        Some(Stage::Logs) => format!(
+            "{program:?} exited with status 0, but part of its stdout or stderr could not be \
+             written: {why}; free space on the agent's disk and run the task again"
+        ),
+        Some(Stage::Devices) => format!("cannot create the container's /dev: {why}"),
+        Some(Stage::Populate) => format!(
+            "cannot copy the image's files into an empty volume: {why}; free space on the \
+             volume's disk, or mount it with the option nocopy"
+        ),
+        Some(Stage::Sysctl) => format!(
+            "cannot set a sysctl of the container: {why}; check the name and value of each \
+             `sysctl` parameter"
+        ),
+        Some(Stage::Hook) => format!(
+            "a hook of the GPU's CDI specification failed: {why}; see the agent's log, and \
+             generate the specification again"
         ),
         Some(Stage::Root) if *id_mapped => format!(
             "cannot make the image the container's root: {why}; a host user other than root needs \

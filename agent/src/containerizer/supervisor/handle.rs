@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::Supervisor;
 use super::containers::Live;
+use super::devices::Granted;
 use super::exec::{Entering, Sessions};
 use super::permissions;
 use super::process::{Launcher, LauncherError};
@@ -85,6 +86,7 @@ pub(crate) struct Prepared {
     pub(in super::super) launch: Launch,
     pub(in super::super) user: User,
     pub(in super::super) sandbox: PathBuf,
+    pub(super) granted: Granted,
     /// Of a nested one: the sandbox, for files to be made in.
     pub(in super::super) folder: Option<OwnedFd>,
 }

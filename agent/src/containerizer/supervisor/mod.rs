@@ -9,16 +9,24 @@
 //! - `nested`: sandboxes of nested containers.
 //! - `shared_networks`: one network for a group of tasks. `volume_plugins`: external volumes.
 //! - `provision`: images and networks. `rootless`: what of them the agent can have without root.
+//! - `image_root`: the directories and user of a container with an image; `etc_files`: its `hosts`
+//!   and `resolv.conf`; `sandbox_login`: registry credentials among its fetched files.
+//! - `devices`: GPUs and device files, with `cdi` specifications. `named_volumes`: Docker's.
 //! - `user`: host accounts; `id_ranges`: host ids for the other users of their images.
 //! - `permissions`: who can enter the work directory; `volume_owner`: who owns a persistent volume.
 //! - `sandbox`: made before a container starts, looked at after it ended. `disk`: measured.
 
 mod attach;
+mod cdi;
 mod containers;
+mod devices;
 mod disk;
+mod etc_files;
 pub(crate) mod exec;
 pub(crate) mod handle;
 mod id_ranges;
+mod image_root;
+mod named_volumes;
 pub(crate) mod nested;
 mod news;
 mod orders;
@@ -28,6 +36,7 @@ pub(super) mod process;
 pub(crate) mod provision;
 mod rootless;
 pub(crate) mod sandbox;
+mod sandbox_login;
 mod sessions;
 mod shared_networks;
 mod terminal;

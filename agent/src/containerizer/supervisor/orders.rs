@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use allotment_images::run_options::signal_number;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -16,13 +17,13 @@ use super::containers::Asked;
 use super::exec::{Entering, SessionEvent};
 use super::handle::{Order, Prepared, Resize};
 use super::outgoing::Outgoing;
-use super::provision::{Provided, stop_signal};
+use super::provision::Provided;
 use super::rootless::is_rootless;
 use super::sandbox::make_sandbox;
 use super::sessions::say_of;
 use super::user::User;
-use super::volume_owner::Use;
-use super::{Supervisor, nested, put_order, rootless};
+use super::volume_owner::{Use, chown_tree};
+use super::{Supervisor, devices, named_volumes, nested, put_order, rootless, sandbox_login};
 use crate::config::Isolator;
 use crate::core::image::SANDBOX;
 use crate::core::{ContainerId, Launch, Outcome};
@@ -150,6 +151,8 @@ impl Supervisor {
         let (work_dir, switch_user) = (self.settings.work_dir.clone(), self.settings.switch_user);
         let needed = [Isolator::FilesystemLinux, Isolator::VolumeSandboxPath];
         let can_mount = needed.iter().all(|needed| self.isolation.contains(needed));
+        let isolators = self.settings.isolators.clone();
+        let hides_devices = self.isolation.contains(&Isolator::LinuxDevices);
         let prepared = spawn_blocking(move || {
             let mut users = BTreeMap::new();
             let prepare = |order| match order {
@@ -162,6 +165,9 @@ impl Supervisor {
                     let find = || host_user(&launch, switch_user, &work_dir);
                     let user = users.entry(key).or_insert_with(find).clone();
                     let made = user.and_then(|user| {
+                        check_host_pid(&launch, isolators.allow_host_pid)?;
+                        let granted = devices::grant(&mut launch, &isolators, hides_devices)?;
+                        named_volumes::resolve(&mut launch, &work_dir, &user);
                         if can_mount && user.switch.is_some() && !launch.volumes.is_empty() {
                             // A link would need a way through the directory of all volumes.
                             let mounted = launch.mount_volumes(&work_dir.to_string_lossy());
@@ -173,14 +179,15 @@ impl Supervisor {
                         } else {
                             (make_sandbox(&work_dir, &launch, &user)?, None)
                         };
-                        Ok((user, sandbox, folder))
+                        Ok((user, sandbox, folder, granted))
                     });
                     match made {
-                        Ok((user, sandbox, folder)) => {
+                        Ok((user, sandbox, folder, granted)) => {
                             let prepared = Box::new(Prepared {
                                 launch: *launch,
                                 user,
                                 sandbox,
+                                granted,
                                 folder,
                             });
                             let is_plain = prepared.launch.uris.is_empty()
@@ -208,6 +215,7 @@ impl Supervisor {
             launch,
             user,
             sandbox,
+            granted,
             folder,
         } = prepared;
         let mut live = self.lock();
@@ -259,6 +267,10 @@ impl Supervisor {
             .disk_limit_bytes
             .filter(|_| self.settings.limits_disk() && beside.is_none());
         order.beside = beside;
+        order.devices = granted.devices;
+        if let Some(root) = &mut order.root {
+            root.hooks = granted.hooks;
+        }
         if let Some(provided) = &mut container.provided
             && let Some(namespace) = provided.namespace.take()
         {
@@ -287,6 +299,8 @@ impl Supervisor {
             Isolator::LinuxCapabilities,
         ];
         (may | asked.added_capabilities) & NET_ADMIN == 0
+            && !asked.host_pid
+            && launch.image.iter().all(|image| image.sysctls.is_empty())
             && needed
                 .iter()
                 .all(|isolator| self.isolation.contains(isolator))
@@ -304,10 +318,11 @@ impl Supervisor {
         provided: Option<&Provided>,
     ) -> Result<messages::Launch, String> {
         let image = provided.and_then(|provided| provided.image.as_ref());
-        let variable = |(name, value): &(String, String)| format!("{name}={value}");
+        let variable = |(name, value)| format!("{name}={value}");
         let env = match image {
             Some(image) => {
-                let env = image.record.environment(&launch.environment);
+                let has_terminal = launch.confinement.terminal.is_some();
+                let env = image.record.environment(&launch.environment, has_terminal);
                 env.iter().map(variable).collect()
             }
             None => machines_env(launch, user, sandbox),
@@ -356,9 +371,11 @@ impl Supervisor {
             hostname: provided.and_then(|provided| provided.hostname.clone()),
             working_dir: image.map(|image| image.record.working_dir.clone()),
             stop_signal: image.map_or(0, |image| {
-                let asked = launch.image.as_ref().and_then(|i| i.stop_signal.as_deref());
-                stop_signal(asked.unwrap_or(&image.record.process.stop_signal))
+                let asked = asked.and_then(|asked| asked.stop_signal);
+                let named = || signal_number(&image.record.process.stop_signal);
+                asked.or_else(named).unwrap_or(libc::SIGTERM)
             }),
+            devices: Vec::new(),
             id_map: user.id_map.clone().map(Box::new),
             account_files: user
                 .account_files(&self.settings.work_dir)
@@ -380,11 +397,7 @@ impl Supervisor {
         let Some(image) = provided.and_then(|provided| provided.image.as_ref()) else {
             return self.to_wire(id, launch, (user, sandbox), None);
         };
-        let asked = launch
-            .image
-            .as_ref()
-            .and_then(|image| image.user.as_deref());
-        let user = image.user(asked)?;
+        let user = image.user(launch.image.as_deref())?;
         let mut order = self.to_wire(id, launch, (&user, sandbox), provided)?;
         let folder = launch.nested.as_ref().map(|nesting| nesting.folder());
         let folder = folder.map(|folder| format!("{SANDBOX}/{folder}"));
@@ -430,22 +443,34 @@ impl Supervisor {
             let mut prepared = prepared;
             let fetched = async {
                 let Prepared { launch, user, .. } = &mut *prepared;
+                // First, because the files may include credentials for the image.
+                if !launch.uris.is_empty() {
+                    let _permit = fetches.acquire().await;
+                    fetcher
+                        .fetch(&launch.uris, &sandbox, user.on_host().as_ref())
+                        .await?;
+                    if let Some(image) = &mut launch.image {
+                        sandbox_login::adopt(image, &sandbox)?;
+                    }
+                }
                 let mut provided = None;
                 if let Some(provisioner) = provisioner {
+                    let fetched_by = user.on_host();
                     let given = provisioner.provide(launch, (user, &sandbox), &inputs);
                     provided = Some(Box::new(given.await?));
+                    if let (None, Some((uid, gid, _))) = (fetched_by, user.on_host()) {
+                        // Under the host user root, the image decides who owns the sandbox.
+                        let sandbox = sandbox.clone();
+                        let given = spawn_blocking(move || chown_tree(&sandbox, |_, _| (uid, gid)));
+                        let given = given.await.unwrap_or_else(|died| Err(died.into()));
+                        given.map_err(|error| format!("cannot hand over the sandbox: {error}"))?;
+                    }
                 }
                 for volume in volumes {
                     let (owners, container, user) =
                         (owners.clone(), launch.container.clone(), user.clone());
                     let claimed = spawn_blocking(move || owners.claim(&volume, &container, &user));
                     claimed.await.map_err(|error| error.to_string())??;
-                }
-                if !launch.uris.is_empty() {
-                    let _permit = fetches.acquire().await;
-                    fetcher
-                        .fetch(&launch.uris, &sandbox, user.on_host().as_ref())
-                        .await?;
                 }
                 Ok(provided)
             };
@@ -552,6 +577,17 @@ fn host_user(launch: &Launch, switch_user: bool, work_dir: &Path) -> Result<User
         Err(_) if launch.nested.is_some() => User::find(None, switch_user),
         found => found,
     }
+}
+
+fn check_host_pid(launch: &Launch, is_allowed: bool) -> Result<(), String> {
+    if launch.confinement.host_pid && !is_allowed && launch.nested.is_none() {
+        return Err(
+            "the task asks for pid=host, which this agent does not allow; the operator can allow \
+             it with --allow-host-pid"
+                .to_owned(),
+        );
+    }
+    Ok(())
 }
 
 /// Whether a container is to have an image, a network or a name of its own, or external volumes.

@@ -22,6 +22,7 @@ use std::sync::{Mutex, Once, PoisonError};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use rustix::io::Errno;
 
+use super::named_volumes::NAMED_VOLUMES;
 use super::user::ACCOUNTS;
 use super::volume_owner;
 use crate::core::Earlier;
@@ -124,7 +125,14 @@ fn acl_for(users: &BTreeSet<u32>) -> Vec<u8> {
 /// Applies the permissions at startup, also to what older versions created. The `running`
 /// containers keep their access. Blocks.
 pub(super) fn secure(work_dir: &Path, running: &[Earlier]) {
-    for name in ["images", "roots", "network", "external", ACCOUNTS] {
+    for name in [
+        "images",
+        "roots",
+        "network",
+        "external",
+        NAMED_VOLUMES,
+        ACCOUNTS,
+    ] {
         let path = work_dir.join(name);
         // Whether `network` exists tells that networks were used; it is created private.
         if name == ACCOUNTS || path.exists() {

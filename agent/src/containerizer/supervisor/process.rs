@@ -109,6 +109,7 @@ impl Launcher {
             host_path_volumes: settings.isolators.host_path_volumes.clone(),
             bounding_capabilities: settings.isolators.bounding_capabilities.bits(),
             effective_capabilities: settings.isolators.effective_capabilities.bits(),
+            allow_privilege_escalation: settings.isolators.allow_privilege_escalation,
             own_tmp: settings.isolators.own_tmp,
             journal: settings
                 .work_dir

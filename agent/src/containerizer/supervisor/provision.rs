@@ -12,7 +12,7 @@
 //! All of it is found again or removed when an agent starts. Mounts and network namespaces belong
 //! to a container's processes and end with them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::net::IpAddr;
@@ -22,27 +22,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use allotment_images::login::DockerConfig;
-use allotment_images::process::{Asked, Identity, Process, identity};
 use allotment_images::remove::remove_all;
-use allotment_images::store::{Pin, Root, Store};
+use allotment_images::store::Store;
 use allotment_images::{Images, Unpacker, layer};
-use allotment_network::{Dns, Networks, Request};
-use nix::unistd::{Gid, Uid, chown};
-use serde::{Deserialize, Serialize};
+use allotment_network::{Networks, Request};
 use tokio::sync::{OnceCell, mpsc};
 use tokio::task::{JoinSet, spawn_blocking};
 
-use super::super::protocol::id_map::{IdMap, Mapping};
-use super::super::protocol::messages;
+use super::etc_files::Files;
 use super::id_ranges::IdRanges;
+use super::image_root::{self, Provisioned};
 use super::rootless::{Apart, is_rootless};
 use super::shared_networks::SharedNetworks;
 use super::user::User;
 use super::volume_plugins::VolumePlugins;
-use crate::core::image::{Image, SANDBOX};
-use crate::core::network::Network;
+use crate::core::image::Image;
 use crate::core::{ContainerId, Input, Launch};
-use crate::fetcher::Switch;
 use crate::provisioning::ProvisionSettings;
 
 /// How often somebody is told what is waited for.
@@ -85,29 +80,6 @@ pub(crate) struct Provided {
     pub(super) keeps_network: bool,
     /// Its network where the agent is not root; `None`: the machine's.
     pub(super) apart: Option<Apart>,
-}
-
-/// A container's image.
-#[derive(Debug)]
-pub(super) struct Provisioned {
-    pub(super) root: Root,
-    pub(super) record: Record,
-    _pin: Pin,
-}
-
-/// What is kept of a container's image beside it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Record {
-    image: String,
-    pub(super) process: Process,
-    uid: u32,
-    gid: u32,
-    groups: Vec<u32>,
-    home: String,
-    pub(super) working_dir: String,
-    /// Absent if its host user is root, and in records of older versions.
-    #[serde(default)]
-    id_map: Option<IdMap>,
 }
 
 impl Provisioner {
@@ -160,7 +132,7 @@ impl Provisioner {
     /// What a container of an earlier run was given.
     pub(super) async fn recover(&self, container: &ContainerId) -> Option<Provided> {
         let name = container.as_str();
-        let image = self.recover_image(name);
+        let image = Provisioned::recover(self.0.images.store(), &self.0.roots.join(name));
         let shared = self.0.shared.of(name).map(|(network, _)| network);
         let had_networks = self.0.networks.folder.exists();
         let address = if had_networks {
@@ -182,17 +154,6 @@ impl Provisioner {
             is_alone: false,
             keeps_network: false,
             apart,
-        })
-    }
-
-    fn recover_image(&self, container: &str) -> Option<Provisioned> {
-        let record = fs::read(self.0.roots.join(container).join("record")).ok()?;
-        let record: Record = serde_json::from_slice(&record).ok()?;
-        let (root, pin) = self.0.images.store().pin(&record.image)?;
-        Some(Provisioned {
-            root,
-            record,
-            _pin: pin,
         })
     }
 
@@ -272,13 +233,14 @@ impl Provisioner {
                 let dns = attached.as_ref().map(|attached| attached.dns.clone());
                 let dns = dns.or_else(|| apart.as_ref().and_then(Apart::dns));
                 let own = attached.as_ref().map(|attached| &attached.addresses[..]);
-                let files = Files::of(hostname.as_deref(), network, (own, dns.as_ref()));
+                let gateway = attached.as_ref().and_then(|attached| attached.gateway);
+                let files = Files::of(hostname.as_deref(), network, (own, gateway), dns);
                 let root = self.0.roots.join(container);
                 let this = self.clone();
                 let (asked, sandbox) = (asked.clone(), sandbox.to_owned());
                 let made = spawn_blocking(move || {
-                    make(
-                        &this.0,
+                    image_root::make(
+                        (this.0.images.store(), &this.0.id_ranges),
                         (&image, &asked),
                         host_user,
                         (&root, &sandbox),
@@ -289,12 +251,13 @@ impl Provisioner {
             }
             None => None,
         };
-        if let Some(image) = &image {
-            *user = image.record.user();
-        }
         if let Some(apart) = &apart {
             let written = apart.write(&self.0.roots.join(container));
             written.map_err(|error| format!("cannot write down the container's ports: {error}"))?;
+        }
+        if let Some(image) = &image {
+            *user = image.record.user();
+            image.add_volumes(launch);
         }
         let address = attached.as_ref().and_then(|a| a.addresses.first().copied());
         Ok(Provided {
@@ -414,74 +377,6 @@ impl Provisioner {
     }
 }
 
-impl Record {
-    pub(super) fn user(&self) -> User {
-        let ids = (self.uid, self.gid, self.groups.clone());
-        User::in_image(self.home.clone(), ids, self.id_map.clone())
-    }
-
-    /// The variables of a program in this image that is given `set`.
-    pub(super) fn environment(&self, set: &[(String, String)]) -> Vec<(String, String)> {
-        let set: BTreeMap<String, String> = set.iter().cloned().collect();
-        self.process
-            .environment(&self.home, &set)
-            .into_iter()
-            .collect()
-    }
-}
-
-/// Files that a container finds in `/etc`.
-struct Files([(&'static str, String); 3]);
-
-impl Files {
-    fn of(
-        hostname: Option<&str>,
-        network: &Network,
-        (addresses, dns): (Option<&[IpAddr]>, Option<&Dns>),
-    ) -> Self {
-        let machines = |path: &str| fs::read_to_string(path).unwrap_or_default();
-        let name = hostname.map_or_else(|| machines("/etc/hostname"), |name| format!("{name}\n"));
-        let mut hosts = match addresses {
-            None => machines("/etc/hosts"),
-            Some(addresses) => {
-                let own = addresses.iter();
-                let own = own.map(|address| format!("{address}\t{}\n", name.trim()));
-                "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n".to_owned()
-                    + &own.collect::<String>()
-            }
-        };
-        if !hosts.ends_with('\n') {
-            hosts.push('\n');
-        }
-        for (name, address) in &network.hosts {
-            hosts.push_str(&format!("{address}\t{name}\n"));
-        }
-        let asked = (network.dns != Dns::default()).then_some(&network.dns);
-        let resolv = match asked.or(dns) {
-            None => machines("/etc/resolv.conf"),
-            Some(dns) => resolv(dns),
-        };
-        Self([
-            ("hosts", hosts),
-            ("hostname", name),
-            ("resolv.conf", resolv),
-        ])
-    }
-}
-
-fn resolv(dns: &Dns) -> String {
-    let servers = dns.servers.iter();
-    let mut text: String = servers
-        .map(|server| format!("nameserver {server}\n"))
-        .collect();
-    for (word, values) in [("search", &dns.search), ("options", &dns.options)] {
-        if !values.is_empty() {
-            text.push_str(&format!("{word} {}\n", values.join(" ")));
-        }
-    }
-    text
-}
-
 /// Capabilities in a user namespace do not apply to the host's network.
 fn check_host_ports(launch: &Launch) -> Result<(), String> {
     let lowest = launch.resources.ports().numbers().next();
@@ -497,164 +392,6 @@ fn check_host_ports(launch: &Launch) -> Result<(), String> {
         "only the host user root can bind port {lowest} on the host's network; publish the port \
          from a bridge network, or lower the sysctl net.ipv4.ip_unprivileged_port_start"
     ))
-}
-
-/// Makes the folders of a container with an image, and gives it its sandbox. Blocks.
-fn make(
-    provisioner: &Inner,
-    (image, asked): (&allotment_images::Image, &Image),
-    host_user: Option<Switch>,
-    (folder, sandbox): (&Path, &Path),
-    files: &Files,
-) -> Result<Provisioned, String> {
-    let (root, pin) = provisioner
-        .images
-        .store()
-        .pin(&image.id)
-        .ok_or_else(|| format!("{} was deleted just now; start the task again", asked.name))?;
-    let user = asked.user.as_deref().unwrap_or(&image.process.user);
-    let Identity {
-        uid,
-        gid,
-        groups,
-        home,
-    } = identity(user, &root.text("etc/passwd"), &root.text("etc/group"))
-        .map_err(|why| format!("{}: {why}", asked.name))?;
-    let mut process = image.process.clone();
-    if let Some(entrypoint) = &asked.entrypoint {
-        process.entrypoint.clone_from(entrypoint);
-        process.cmd.clear();
-    }
-    let of_image = (!process.working_dir.is_empty()).then_some(&process.working_dir);
-    let otherwise = if asked.in_sandbox { SANDBOX } else { "/" };
-    let working_dir = asked.working_dir.as_ref().or(of_image);
-    let working_dir = working_dir.map_or(otherwise, String::as_str).to_owned();
-    let id_map = match host_user {
-        Some((host_uid, host_gid, host_groups)) => {
-            let base = provisioner.id_ranges.base_of(host_uid)?;
-            Some(IdMap {
-                uids: Mapping {
-                    main: uid,
-                    host: host_uid,
-                    base,
-                },
-                gids: Mapping {
-                    main: gid,
-                    host: host_gid,
-                    base,
-                },
-                host_groups,
-            })
-        }
-        None => None,
-    };
-    let record = Record {
-        id_map,
-        image: image.id.clone(),
-        process,
-        uid,
-        gid,
-        groups,
-        home,
-        working_dir,
-    };
-    let written = (|| -> io::Result<()> {
-        for part in ["upper", "work", "root", "etc"] {
-            fs::create_dir_all(folder.join(part))?;
-        }
-        for (name, text) in &files.0 {
-            fs::write(folder.join("etc").join(name), text)?;
-        }
-        let give = |path: &Path, (uid, gid)| {
-            chown(path, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))
-        };
-        if let Some(id_map) = &record.id_map {
-            give(&folder.join("upper"), id_map.root())?;
-            for (name, _) in &files.0 {
-                give(&folder.join("etc").join(name), id_map.root())?;
-            }
-        } else if !is_rootless() {
-            give(sandbox, (uid, gid))?;
-        }
-        fs::write(folder.join("record"), serde_json::to_vec(&record)?)
-    })();
-    written.map_err(|error| format!("cannot make the container's folders: {error}"))?;
-    Ok(Provisioned {
-        root,
-        record,
-        _pin: pin,
-    })
-}
-
-impl Provisioned {
-    /// Who runs in it: whom the container was made for, or another one that it knows.
-    ///
-    /// # Errors
-    /// It knows no such user.
-    pub(super) fn user(&self, asked: Option<&str>) -> Result<User, String> {
-        let Some(asked) = asked else {
-            return Ok(self.record.user());
-        };
-        let (passwd, group) = (self.root.text("etc/passwd"), self.root.text("etc/group"));
-        let identity = identity(asked, &passwd, &group)?;
-        let ids = (identity.uid, identity.gid, identity.groups);
-        Ok(User::in_image(
-            identity.home,
-            ids,
-            self.record.id_map.clone(),
-        ))
-    }
-
-    /// What the launcher makes a container's root of.
-    pub(super) fn to_wire(&self, container: &ContainerId, asked: &Image) -> messages::Root {
-        messages::Root {
-            layers_dir: self.root.layers_dir.as_os_str().as_encoded_bytes().to_vec(),
-            layers: self.root.layers.clone(),
-            // Both lie in the work folder.
-            folder: format!("../../roots/{container}"),
-            read_only: asked.read_only,
-            tmpfs: asked.tmpfs.clone(),
-        }
-    }
-
-    /// The program and its arguments, where the task leaves them to the image.
-    ///
-    /// # Errors
-    /// The image names none.
-    pub(super) fn command(
-        &self,
-        image: &Image,
-        arguments: &[String],
-    ) -> Result<Vec<String>, String> {
-        // Only containers of type MESOS start in their sandbox, and only they follow Mesos' rules.
-        let asked = if image.in_sandbox {
-            Asked::Arguments(arguments)
-        } else {
-            Asked::Words(arguments)
-        };
-        self.record.process.command(asked)
-    }
-}
-
-/// The number of the signal that ends a program kindly, as images write it; 0 for SIGTERM to all.
-pub(super) fn stop_signal(text: &str) -> i32 {
-    let name = text.trim().to_ascii_uppercase();
-    let name = name.strip_prefix("SIG").unwrap_or(&name);
-    let real_time = |text: &str, from: i32| text.parse().map_or(0, |n: i32| from + n);
-    if let Ok(number) = name.parse::<i32>() {
-        return if (1..=64).contains(&number) && number != libc::SIGTERM {
-            number
-        } else {
-            0
-        };
-    }
-    if let Some(above) = name.strip_prefix("RTMIN") {
-        return real_time(above.trim_start_matches('+'), libc::SIGRTMIN());
-    }
-    match format!("SIG{name}").parse::<nix::sys::signal::Signal>() {
-        Ok(nix::sys::signal::Signal::SIGTERM) | Err(_) => 0,
-        Ok(signal) => signal as i32,
-    }
 }
 
 fn remove(folder: &Path) {

@@ -159,7 +159,11 @@ impl VolumeOwners {
         let last = match &record {
             Some(record) if self.is_running(record.writer.as_deref()) => return Ok(()),
             Some(record) => [record.uids, record.gids],
-            None if is_root_image => return Ok(()),
+            // Files of root pass to an image's other main user, as under Mesos.
+            None if is_root_image => match fs::metadata(volume)?.uid() {
+                0 if uid != 0 && !used.read_only => [0, 0].map(|host| Ids { host, image: None }),
+                _ => return Ok(()),
+            },
             // The owner of an image's volume may be any of its users.
             None if user.id_map.is_some() => [uid, gid].map(|host| Ids { host, image: None }),
             None => {
@@ -236,7 +240,7 @@ fn read(path: &Path) -> Option<Record> {
 }
 
 /// Changes the owner of everything in a tree. It follows no link, whatever is renamed meanwhile.
-fn chown_tree(top: &Path, owner: impl Fn(u32, u32) -> (u32, u32)) -> io::Result<()> {
+pub(super) fn chown_tree(top: &Path, owner: impl Fn(u32, u32) -> (u32, u32)) -> io::Result<()> {
     let visit = |parent: BorrowedFd<'_>, name: &CStr| -> io::Result<Option<(OwnedFd, Dir)>> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = openat(parent, name, flags, Mode::empty())?;

@@ -74,6 +74,7 @@ impl VolumePlugins {
             launch.confinement.volumes.push(Volume {
                 container_path: volume.container_path,
                 read_only: volume.read_only,
+                populate: launch.image.as_ref().is_some_and(|image| !image.in_sandbox),
                 source: Some(Source::Persistent(place)),
             });
         }

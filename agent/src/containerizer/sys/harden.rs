@@ -23,6 +23,8 @@ pub(in super::super) struct Instruction {
 pub(in super::super) struct Hardening {
     /// `/sys` cannot be written, its control groups above all.
     pub(in super::super) sys_read_only: bool,
+    /// It sees its own cgroups as the roots of their hierarchies.
+    pub(in super::super) cgroup_namespace: bool,
     /// Kind, soft and hard limit, as `setrlimit` takes them.
     pub(in super::super) rlimits: Vec<(RlimitKind, u64, u64)>,
     pub(in super::super) capabilities: Option<Capabilities>,
@@ -164,7 +166,7 @@ pub(super) fn forbid_new_privileges() -> Result<(), Errno> {
     prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0)
 }
 
-/// Installs a system call filter for good; needs [`forbid_new_privileges`] before.
+/// Installs a system call filter for good; needs `CAP_SYS_ADMIN` or [`forbid_new_privileges`].
 #[expect(unsafe_code, reason = "seccomp has no safe wrapper")]
 pub(in super::super) fn install_filter(filter: &[Instruction]) -> Result<(), Errno> {
     let program = libc::sock_fprog {

@@ -123,8 +123,19 @@ pub(super) fn close_all_but(mut kept: Vec<RawFd>) {
 pub(super) fn default_signals() {
     // Numbers that are no signal, or cannot be changed, are refused, harmlessly.
     for signal in 1..=64 {
-        // SAFETY: SIG_DFL runs no code of ours.
-        unsafe { libc::signal(signal, libc::SIG_DFL) };
+        // The C library refuses 32 and 33, which its `posix_spawn` leaves ignored.
+        let (default, mask_len) = ([0_u64; 4], size_of::<u64>());
+        // SAFETY: zeros are the kernel's `struct sigaction` for SIG_DFL, which runs no code of ours.
+        unsafe {
+            let none = std::ptr::null::<u64>();
+            libc::syscall(
+                libc::SYS_rt_sigaction,
+                signal,
+                default.as_ptr(),
+                none,
+                mask_len,
+            )
+        };
     }
 }
 

@@ -36,6 +36,11 @@ pub(in super::super) enum Stage {
     WorkingDir,
     UserNamespace,
     Sandbox,
+    Logs,
+    Devices,
+    Populate,
+    Sysctl,
+    Hook,
 }
 
 impl Stage {
@@ -62,6 +67,11 @@ impl Stage {
             Self::WorkingDir,
             Self::UserNamespace,
             Self::Sandbox,
+            Self::Logs,
+            Self::Devices,
+            Self::Populate,
+            Self::Sysctl,
+            Self::Hook,
         ]
         .into_iter()
         .find(|stage| *stage as i32 == number)
@@ -90,8 +100,6 @@ pub(in super::super) enum Entrance {
 /// What a program finds as its standard streams.
 #[derive(Debug, Clone, Copy)]
 pub(in super::super) enum Streams {
-    /// Nothing to read, and the files `stdout` and `stderr` of the sandbox.
-    Files,
     /// Nothing to read, and these descriptors.
     Outputs([c_int; 2]),
     /// These three.
@@ -334,6 +342,12 @@ fn become_task(handover: &Handover<'_>) -> Stage {
         }
     }
     let hardening = &plan.hardening;
+    if hardening.cgroup_namespace
+        && !plan.cgroups.is_empty()
+        && unsafe { libc::unshare(libc::CLONE_NEWCGROUP) } != 0
+    {
+        return Stage::Cgroup;
+    }
     // Not before: the groups are entered through `/sys`.
     if hardening.sys_read_only && harden::make_sys_read_only().is_err() {
         return Stage::Sys;
@@ -350,7 +364,7 @@ fn become_task(handover: &Handover<'_>) -> Stage {
         return Stage::Directory;
     }
     if let Some(user) = &plan.credentials {
-        // The names of the standard streams may be volumes, so they are opened as the user.
+        // Its input may be a volume, so it is opened as the user.
         if super::act_as(user.uid, user.gid, &user.groups).is_err() {
             return Stage::Credentials;
         }
@@ -402,6 +416,11 @@ fn become_task(handover: &Handover<'_>) -> Stage {
             return Stage::WorkingDir;
         }
     }
+    let install_filter = || hardening.seccomp.as_deref().map(harden::install_filter);
+    // Without `no_new_privs`, only a process that still has CAP_SYS_ADMIN may install a filter.
+    if !hardening.no_new_privs && matches!(install_filter(), Some(Err(_))) {
+        return Stage::Seccomp;
+    }
     let bounded = hardening
         .capabilities
         .as_ref()
@@ -443,11 +462,8 @@ fn become_task(handover: &Handover<'_>) -> Stage {
         libc::sigemptyset(&raw mut none);
         libc::sigprocmask(libc::SIG_SETMASK, &raw const none, std::ptr::null_mut());
     }
-    if hardening.no_new_privs && harden::forbid_new_privileges().is_err() {
-        return Stage::Seccomp;
-    }
-    if let Some(filter) = &hardening.seccomp
-        && harden::install_filter(filter).is_err()
+    if hardening.no_new_privs
+        && (harden::forbid_new_privileges().is_err() || matches!(install_filter(), Some(Err(_))))
     {
         return Stage::Seccomp;
     }
@@ -476,7 +492,7 @@ fn enter_sandbox(plan: &TaskPlan) -> bool {
 fn direct_input(handover: &Handover<'_>) -> bool {
     // SAFETY (all blocks of this function): as in `become_task`.
     match handover.streams {
-        Streams::Files | Streams::Outputs(_) => unsafe {
+        Streams::Outputs(_) => unsafe {
             // No link is followed, for it could lead to what the task may not read, and no pipe is
             // waited for.
             let (path, flags) = match &handover.plan.stdin {
@@ -500,24 +516,12 @@ fn direct_input(handover: &Handover<'_>) -> bool {
     reason = "between clone and exec only bare system calls are safe"
 )]
 fn direct_outputs(handover: &Handover<'_>) -> bool {
-    // SAFETY (all blocks of this function): as in `become_task`.
-    let numbers = match handover.streams {
-        Streams::Files => None,
-        Streams::Outputs([out, err]) | Streams::All([_, out, err]) => Some((out, err)),
-        Streams::Terminal(terminal) => Some((terminal, terminal)),
+    let (out, err) = match handover.streams {
+        Streams::Outputs([out, err]) | Streams::All([_, out, err]) => (out, err),
+        Streams::Terminal(terminal) => (terminal, terminal),
     };
-    if let Some((out, err)) = numbers {
-        return unsafe { libc::dup2(out, 1) >= 0 && libc::dup2(err, 2) >= 0 };
-    }
-    for (name, number) in [(c"stdout", 1), (c"stderr", 2)] {
-        let flags =
-            libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND | libc::O_NOFOLLOW | libc::O_CLOEXEC;
-        let fd = unsafe { libc::open(name.as_ptr(), flags, 0o644 as libc::c_uint) };
-        if fd < 0 || unsafe { libc::dup2(fd, number) } < 0 {
-            return false;
-        }
-    }
-    true
+    // SAFETY: as in `become_task`.
+    unsafe { libc::dup2(out, 1) >= 0 && libc::dup2(err, 2) >= 0 }
 }
 
 /// Tries every program in turn as `execvp` does; returns with `errno` set when none could run.

@@ -12,6 +12,7 @@ mod external;
 mod fetch;
 mod mappings;
 mod networks;
+mod parameters;
 mod pods;
 mod ports;
 mod question;

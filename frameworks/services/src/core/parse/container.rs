@@ -6,79 +6,12 @@ use allotment_images::Name;
 
 use super::super::answer::Problems;
 use super::super::container::{
-    Container, Docker, Engine, IpcInfo, LinuxInfo, Mode, Network, Parameter, Persistent,
-    PullConfig, Residency, Seccomp, Volume,
+    Container, Docker, Engine, IpcInfo, LinuxInfo, Mode, Network, Persistent, PullConfig,
+    Residency, Seccomp, Volume,
 };
 use super::super::json::{Fields, is_empty, says_nothing};
 use super::super::secret::{self, Secret, Variable};
-use super::{SECONDS_MAX, external, mappings, networks};
-
-/// The long options of `docker run` that agents honour, or that mean nothing to them.
-const PARAMETERS: [&str; 38] = [
-    "add-host",
-    "cap-add",
-    "cap-drop",
-    "dns",
-    "dns-option",
-    "dns-search",
-    "entrypoint",
-    "env",
-    "hostname",
-    "init",
-    "ipc",
-    "label",
-    "log-driver",
-    "log-opt",
-    "name",
-    "net",
-    "network",
-    "read-only",
-    "rm",
-    "security-opt",
-    "shm-size",
-    "stop-signal",
-    "tmpfs",
-    "ulimit",
-    "user",
-    "volume",
-    "workdir",
-    "dns-opt",
-    "interactive",
-    "platform",
-    "privileged",
-    "restart",
-    "volume-driver",
-    "e",
-    "h",
-    "u",
-    "v",
-    "w",
-];
-
-/// Those that an instance runs as well without, and why they are left out.
-const DROPPED: [(&[&str], &str); 4] = [
-    (
-        &[
-            "cpu-period",
-            "cpu-quota",
-            "cpu-shares",
-            "cpus",
-            "m",
-            "memory",
-            "memory-reservation",
-            "memory-swap",
-            "memory-swappiness",
-            "oom-kill-disable",
-        ],
-        "the app's mem, cpus and resourceLimits are the limits",
-    ),
-    (
-        &["expose"],
-        "all ports are open at the instance's own address",
-    ),
-    (&["stop-timeout"], "taskKillGracePeriodSeconds says that"),
-    (&["tty"], "the app's tty says that"),
-];
+use super::{SECONDS_MAX, external, mappings, networks, parameters};
 
 /// What an instance runs in, and its network. Old definitions say by `ports` how many ports there are:
 /// `n_ports`.
@@ -105,6 +38,7 @@ pub(super) fn read(
         external::check(&container, p);
     }
     container.port_mappings = port_mappings;
+    parameters::check(&container, &network, p);
     // One that is only named runs as if there were none.
     let says = container != Container::empty(container.engine);
     (says.then_some(container), network)
@@ -162,7 +96,7 @@ fn read_docker(mut f: Fields<'_>, p: &mut Problems) -> Option<Docker> {
     let image = f.text("image", p);
     let docker = Docker {
         force_pull_image: f.flag("forcePullImage", p).unwrap_or(false),
-        parameters: parameters(&mut f, p),
+        parameters: parameters::read(&mut f, p),
         privileged: f.flag("privileged", p).unwrap_or(false),
         pull_config: pull_config(&mut f, p),
         image: image.unwrap_or_default(),
@@ -186,45 +120,6 @@ fn read_docker(mut f: Fields<'_>, p: &mut Problems) -> Option<Docker> {
         p.rule(at, error.to_string());
     }
     Some(docker)
-}
-
-fn parameters(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Parameter> {
-    let at = f.at("parameters");
-    let mut parameters = Vec::new();
-    for (i, value) in f.list("parameters", p).into_iter().flatten().enumerate() {
-        let Some(mut inner) = Fields::of(format!("{at}({i})"), value, p) else {
-            continue;
-        };
-        let key = inner.text("key", p).unwrap_or_default();
-        let key = key.trim_start_matches('-').to_owned();
-        if let Some((_, why)) = DROPPED
-            .iter()
-            .find(|(keys, _)| keys.contains(&key.as_str()))
-        {
-            p.ignored(inner.at("key"), format!("{key} is ignored: {why}"));
-            continue;
-        }
-        if !PARAMETERS.contains(&key.as_str()) {
-            p.rule(inner.at("key"), unknown_parameter(&key));
-        }
-        parameters.push(Parameter {
-            key,
-            value: inner.text("value", p).unwrap_or_default(),
-        });
-        inner.finish(p);
-    }
-    parameters
-}
-
-fn unknown_parameter(key: &str) -> String {
-    let instead = match key {
-        "" => return "is undefined; name a long option of docker run".to_owned(),
-        "publish" | "p" => "use container.portMappings",
-        "link" => "make a pod of both, or publish the other's ports",
-        _ => "leave it out",
-    };
-    let shown: String = key.chars().take(60).collect();
-    format!("the Docker option {shown:?} is not supported yet; {instead}")
 }
 
 pub(super) fn linux_info(f: &mut Fields<'_>, p: &mut Problems) -> Option<LinuxInfo> {

@@ -1,0 +1,132 @@
+//! The `/sys/fs/cgroup` of a container with an image: its own groups, read-only, at the top of each
+//! hierarchy. That is where the JVM, Go, Node.js and scripts look for their limits.
+
+use std::fs::{self, File};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::mount::{MsFlags, mount};
+
+use super::super::sys;
+use super::super::sys::Refuses;
+use super::cgroups::Group;
+use super::hierarchy;
+use super::root::{number, open_place};
+
+const TOP: &str = "/sys/fs/cgroup";
+
+/// A group in each hierarchy.
+#[derive(Debug, Clone, Default)]
+pub(super) struct CgroupView {
+    /// The mount point of a hierarchy, and the directory of the group.
+    groups: Vec<(PathBuf, PathBuf)>,
+    /// Other names of hierarchies, such as `cpu` for `cpu,cpuacct`: the target and the link.
+    links: Vec<(PathBuf, PathBuf)>,
+}
+
+/// A view whose groups are detached mounts.
+#[derive(Debug)]
+pub(super) struct Opened<'a> {
+    view: &'a CgroupView,
+    trees: Vec<(&'a Path, OwnedFd)>,
+}
+
+impl CgroupView {
+    /// The launcher's own groups, which a container inherits in hierarchies without an isolator.
+    pub(super) fn of_host() -> Self {
+        let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let v2 = hierarchy::unified().filter(|mount| mount == Path::new(TOP));
+        let hierarchies = match v2 {
+            Some(mount) => vec![(mount, vec![String::new()])],
+            None => hierarchy::of_v1(),
+        };
+        let group = |(mount, controllers): (PathBuf, Vec<String>)| {
+            let below = own_group(&own, &controllers).unwrap_or_default();
+            // In a container, the mount may already be that of the group.
+            let group = Some(mount.join(below)).filter(|group| group.is_dir());
+            (mount.clone(), group.unwrap_or(mount))
+        };
+        let below_top = hierarchies
+            .into_iter()
+            .filter(|(mount, _)| mount.starts_with(TOP));
+        let entries = fs::read_dir(TOP).into_iter().flatten().flatten();
+        let link = |entry: fs::DirEntry| Some((fs::read_link(entry.path()).ok()?, entry.path()));
+        Self {
+            groups: below_top.map(group).collect(),
+            links: entries.filter_map(link).collect(),
+        }
+    }
+
+    /// The view of a container with these groups.
+    pub(super) fn with(&self, own: Option<&Group>) -> Self {
+        let mut view = self.clone();
+        for (mount, group) in &mut view.groups {
+            let mut paths = own.iter().flat_map(|own| &own.paths);
+            if let Some((_, path)) = paths.find(|(_, path)| path.starts_with(&*mount)) {
+                group.clone_from(path);
+            }
+        }
+        view
+    }
+
+    /// Takes the groups while the host's mounts are still there.
+    pub(super) fn open(&self) -> Result<Opened<'_>, Errno> {
+        let mut trees = Vec::with_capacity(self.groups.len());
+        for (mount, group) in &self.groups {
+            let tree = sys::clone_tree(File::open(group).map_err(number)?.as_fd())?;
+            sys::restrict(tree.as_fd(), Refuses::Writes)?;
+            trees.push((mount.as_path(), tree));
+        }
+        Ok(Opened { view: self, trees })
+    }
+}
+
+impl Opened<'_> {
+    /// Mounts the groups in the container's `/sys`.
+    pub(super) fn mount(&self) -> Result<(), Errno> {
+        let has_v1 = self.trees.iter().any(|(mount, _)| *mount != Path::new(TOP));
+        if has_v1 {
+            let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+            mount(Some("tmpfs"), TOP, Some("tmpfs"), flags, Some("mode=755"))?;
+        }
+        for (place, tree) in &self.trees {
+            sys::attach(tree.as_fd(), open_place(place, true)?.as_fd())?;
+        }
+        if has_v1 {
+            for (target, link) in &self.view.links {
+                symlink(target, link).map_err(number)?;
+            }
+            sys::restrict_path(c"/sys/fs/cgroup", Refuses::Writes)?;
+        }
+        Ok(())
+    }
+}
+
+/// The relative path of a process's group in the hierarchy with these controllers, from its
+/// `/proc/PID/cgroup`. The line of v2 has an empty list of controllers.
+fn own_group<'a>(listed: &'a str, controllers: &[String]) -> Option<&'a str> {
+    listed.lines().find_map(|line| {
+        let mut fields = line.splitn(3, ':').skip(1);
+        let first = fields.next()?.split(',').next()?;
+        let is_it = controllers.iter().any(|controller| controller == first);
+        fields.next().filter(|_| is_it)?.strip_prefix('/')
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_group_is_found_by_a_controller_of_its_hierarchy() {
+        let listed = "3:cpu,cpuacct:/a/b\n1:name=systemd:/c\n0::/d:e\n";
+        let group = |names: &[&str]| {
+            let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+            super::own_group(listed, &names)
+        };
+        assert_eq!(group(&["rw", "cpu", "cpuacct"]), Some("a/b"));
+        assert_eq!(group(&["rw", "name=systemd"]), Some("c"));
+        assert_eq!(group(&[""]), Some("d:e"));
+        assert_eq!(group(&["rw", "memory"]), None);
+    }
+}

@@ -1,0 +1,130 @@
+//! Fills an empty volume with the image's files at its mount point, as Docker does.
+//!
+//! The init copies as root, while another container may be using the volume. So it works with
+//! descriptors, follows no link in the volume, and never leaves the image's file system.
+
+use std::ffi::CStr;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::Path;
+
+use nix::errno::Errno;
+use rustix::fs::{
+    self, AtFlags, CWD, Dir, FileType, FlockOperation, Gid, Mode, OFlags, ResolveFlags, Stat,
+    Timespec, Timestamps, Uid,
+};
+
+use super::root::number;
+
+const READ: OFlags = OFlags::RDONLY.union(OFlags::CLOEXEC);
+const DIRECTORY: OFlags = READ.union(OFlags::DIRECTORY);
+
+/// Copies the image's directory `path` into `volume`, unless that has files. Call it in the
+/// container's root, before any volume is mounted.
+pub(super) fn if_empty(volume: BorrowedFd<'_>, path: &Path) -> Result<(), Errno> {
+    try_if_empty(volume, path).map_err(number)
+}
+
+fn try_if_empty(volume: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
+    let in_image = ResolveFlags::NO_XDEV | ResolveFlags::NO_MAGICLINKS;
+    let Ok(source) = fs::openat2(CWD, path, DIRECTORY, Mode::empty(), in_image) else {
+        return Ok(());
+    };
+    // Containers that start together wait for the copy. Tasks may lock the volume itself.
+    let above = fs::openat(volume, c"..", DIRECTORY, Mode::empty())?;
+    fs::flock(&above, FlockOperation::LockExclusive)?;
+    let volume = fs::openat(volume, c".", DIRECTORY, Mode::empty())?;
+    for entry in Dir::read_from(&volume)? {
+        if ![c".", c"..", c"lost+found"].contains(&entry?.file_name()) {
+            return Ok(());
+        }
+    }
+    // The volume stays the main user's if the image's directory is root's.
+    let mut top = fs::fstat(&source)?;
+    if top.st_uid == fs::stat(c"/")?.st_uid {
+        let own = fs::fstat(&volume)?;
+        (top.st_uid, top.st_gid) = (own.st_uid, own.st_gid);
+    }
+    let mut open = vec![Level::new(source, volume, top)?];
+    while let Some(level) = open.last_mut() {
+        let Some(entry) = level.entries.next().transpose()? else {
+            set_metadata(level.to.as_fd(), &level.found)?;
+            open.pop();
+            continue;
+        };
+        if ![c".", c".."].contains(&entry.file_name()) {
+            let below = level.copy(entry.file_name())?;
+            open.extend(below);
+        }
+    }
+    Ok(())
+}
+
+/// A directory that is being copied.
+struct Level {
+    entries: Dir,
+    from: OwnedFd,
+    to: OwnedFd,
+    /// The metadata that the copy gets last.
+    found: Stat,
+}
+
+impl Level {
+    fn new(from: OwnedFd, to: OwnedFd, found: Stat) -> io::Result<Self> {
+        Ok(Self {
+            entries: Dir::read_from(&from)?,
+            from,
+            to,
+            found,
+        })
+    }
+
+    /// Copies one entry; a directory is returned empty. Device files and sockets are skipped.
+    fn copy(&self, name: &CStr) -> io::Result<Option<Self>> {
+        let found = fs::statat(&self.from, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        let kind = FileType::from_raw_mode(found.st_mode);
+        if kind == FileType::Symlink {
+            fs::symlinkat(
+                fs::readlinkat(&self.from, name, Vec::new())?,
+                &self.to,
+                name,
+            )?;
+            return Ok(None);
+        }
+        if !matches!(kind, FileType::Directory | FileType::RegularFile) {
+            return Ok(None);
+        }
+        let here = ResolveFlags::NO_XDEV | ResolveFlags::NO_SYMLINKS;
+        let from = match fs::openat2(&self.from, name, READ, Mode::empty(), here) {
+            // A mount of the agent's, such as `/etc/hosts`.
+            Err(rustix::io::Errno::XDEV) => return Ok(None),
+            other => other?,
+        };
+        if kind == FileType::Directory {
+            fs::mkdirat(&self.to, name, Mode::RWXU)?;
+            let to = fs::openat2(&self.to, name, DIRECTORY, Mode::empty(), here)?;
+            return Self::new(from, to, found).map(Some);
+        }
+        let create = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let mut to = File::from(fs::openat(&self.to, name, create, Mode::RUSR)?);
+        io::copy(&mut File::from(from), &mut to)?;
+        set_metadata(to.as_fd(), &found)?;
+        Ok(None)
+    }
+}
+
+fn set_metadata(file: BorrowedFd<'_>, found: &Stat) -> io::Result<()> {
+    let (uid, gid) = (Uid::from_raw(found.st_uid), Gid::from_raw(found.st_gid));
+    fs::fchown(file, Some(uid), Some(gid))?;
+    fs::fchmod(file, Mode::from_raw_mode(found.st_mode))?;
+    let time = Timespec {
+        tv_sec: found.st_mtime,
+        tv_nsec: 0,
+    };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    Ok(fs::futimens(file, &times)?)
+}

@@ -1,0 +1,132 @@
+//! Reads GPUs from the host's Container Device Interface (CDI) specifications, which tools such as
+//! `nvidia-ctk cdi generate` write.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+/// The changes that a container needs for a device.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Edits {
+    /// `NAME=value` each.
+    pub(super) env: Vec<String>,
+    pub(super) device_nodes: Vec<Node>,
+    pub(super) mounts: Vec<Mount>,
+    pub(super) hooks: Vec<Hook>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Node {
+    pub(super) path: String,
+    pub(super) host_path: Option<String>,
+    #[serde(rename = "type")]
+    pub(super) kind: Option<String>,
+    pub(super) major: u64,
+    pub(super) minor: u64,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Mount {
+    pub(super) host_path: String,
+    pub(super) container_path: String,
+    #[serde(default)]
+    pub(super) options: Vec<String>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Hook {
+    pub(super) hook_name: String,
+    pub(super) path: String,
+    #[serde(default)]
+    pub(super) args: Vec<String>,
+    #[serde(default)]
+    pub(super) env: Vec<String>,
+    pub(super) timeout: Option<u64>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Specification {
+    kind: String,
+    devices: Vec<Entry>,
+    #[serde(default)]
+    container_edits: Edits,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Entry {
+    name: String,
+    container_edits: Edits,
+}
+
+/// The GPUs of one vendor.
+#[derive(Debug)]
+pub(super) struct Gpus {
+    /// What a container with any of them needs.
+    pub(super) common: Edits,
+    /// What each needs, in the order of their numbers.
+    pub(super) each: Vec<Edits>,
+}
+
+/// The numbered devices of the kind `VENDOR/gpu`; `None` if no specification has any. Blocks.
+///
+/// # Errors
+/// A specification cannot be read, or there are GPUs of several vendors.
+pub(super) fn gpus(directories: &[PathBuf]) -> Result<Option<Gpus>, String> {
+    let mut by_kind = BTreeMap::new();
+    for path in directories.iter().flat_map(|directory| files(directory)) {
+        let specification = read(&path).map_err(|why| {
+            format!(
+                "cannot read the CDI specification {}: {why}; generate it again, or remove it",
+                path.display()
+            )
+        })?;
+        let entries = specification.devices.into_iter();
+        let numbered: BTreeMap<u32, Edits> = entries
+            .filter_map(|entry| Some((entry.name.parse().ok()?, entry.container_edits)))
+            .collect();
+        if specification.kind.ends_with("/gpu") && !numbered.is_empty() {
+            let gpus = Gpus {
+                common: specification.container_edits,
+                each: numbered.into_values().collect(),
+            };
+            by_kind.insert(specification.kind, gpus);
+        }
+    }
+    if by_kind.len() > 1 {
+        let kinds: Vec<String> = by_kind.into_keys().collect();
+        return Err(format!(
+            "the host has CDI specifications for {}; set --cdi-spec-dirs to a directory with one \
+             of them",
+            kinds.join(" and ")
+        ));
+    }
+    Ok(by_kind.into_values().next())
+}
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let is_one = |path: &PathBuf| path.extension().is_some_and(|e| e == "json" || e == "yaml");
+    let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_one).collect();
+    files.sort();
+    files
+}
+
+fn read(path: &Path) -> Result<Specification, String> {
+    let text = fs::read_to_string(path).map_err(|error| error.to_string())?;
+    let text = text.trim_start_matches('\u{feff}');
+    if path
+        .extension()
+        .is_some_and(|extension| extension == "json")
+    {
+        return serde_json::from_str(text).map_err(|error| error.to_string());
+    }
+    serde_yaml_ng::from_str(text).map_err(|error| error.to_string())
+}

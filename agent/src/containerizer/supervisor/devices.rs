@@ -1,0 +1,237 @@
+//! Decides which devices a container gets: its GPUs with their driver, and the device files that it
+//! requested and the operator allows.
+
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use nix::sys::stat::makedev;
+
+use super::super::protocol::device::{Device, Hook};
+use super::cdi::{self, Edits, Gpus, Node};
+use crate::core::Launch;
+use crate::core::confinement::{Source, Volume, is_inside};
+use crate::core::gpus::{Assigned, CUDA_DEVICES};
+use crate::isolation::{Isolator, IsolatorSettings};
+
+/// The devices that every user of an NVIDIA GPU needs.
+const NVIDIA_COMMON: [&str; 4] = [
+    "nvidiactl",
+    "nvidia-uvm",
+    "nvidia-uvm-tools",
+    "nvidia-modeset",
+];
+
+/// The hooks that run before the container's program, with the host's files.
+const HOOK_NAMES: [&str; 3] = ["prestart", "createRuntime", "createContainer"];
+const HOOK_SECONDS: u64 = 60;
+
+/// What the launcher has to do for a container's devices.
+#[derive(Debug, Default)]
+pub(crate) struct Granted {
+    pub(super) devices: Vec<Device>,
+    pub(super) hooks: Vec<Hook>,
+}
+
+/// Finds a container's devices, and adds their mounts and variables to `launch`. Without `isolated`,
+/// every task sees the host's `/dev`. Blocks.
+///
+/// # Errors
+/// A device is missing or not allowed.
+pub(super) fn grant(
+    launch: &mut Launch,
+    settings: &IsolatorSettings,
+    isolated: bool,
+) -> Result<Granted, String> {
+    let mut granted = Granted::default();
+    if launch.nested.is_some() {
+        return Ok(granted);
+    }
+    for (host, path) in launch.image.iter().flat_map(|image| &image.devices) {
+        if !isolated && host != path {
+            return Err(Isolator::LinuxDevices.lacks("a device under another name"));
+        }
+        let host = allowed(host, &settings.allowed_devices)?;
+        granted.devices.push(device(&host, path)?);
+    }
+    let Some(assigned) = launch.gpus() else {
+        return Ok(granted);
+    };
+    let described = cdi::gpus(&settings.cdi_spec_dirs)?;
+    let Some(gpus) = described.or_else(|| nvidia(Path::new("/dev"))) else {
+        return Ok(granted);
+    };
+    let numbers = match assigned {
+        Assigned::Numbers(numbers) => numbers,
+        Assigned::All => (0..gpus.each.len()).collect(),
+    };
+    granted.apply(&gpus.common, launch)?;
+    for number in &numbers {
+        let edits = gpus.each.get(*number).ok_or_else(|| {
+            format!(
+                "the task was assigned GPU {number}, but the host has only {}; correct `gpus` in \
+                 the agent's --resources, or generate the CDI specification again",
+                gpus.each.len()
+            )
+        })?;
+        granted.apply(edits, launch)?;
+    }
+    if isolated {
+        // CUDA counts only the devices that it can open.
+        let positions: Vec<String> = (0..numbers.len()).map(|n| n.to_string()).collect();
+        set(launch, CUDA_DEVICES, &positions.join(","));
+    }
+    Ok(granted)
+}
+
+impl Granted {
+    /// A task without an image has the host's driver already, and gets only the device files.
+    fn apply(&mut self, edits: &Edits, launch: &mut Launch) -> Result<(), String> {
+        for node in &edits.device_nodes {
+            self.devices.push(device_of(node)?);
+        }
+        if launch.image.is_none() {
+            return Ok(());
+        }
+        for (name, value) in edits.env.iter().filter_map(|entry| entry.split_once('=')) {
+            set(launch, name, value);
+        }
+        let mounts = edits.mounts.iter().map(|mount| Volume {
+            container_path: mount.container_path.clone(),
+            read_only: mount.options.iter().any(|option| option == "ro"),
+            populate: false,
+            source: Some(Source::Driver(mount.host_path.clone())),
+        });
+        launch.confinement.volumes.extend(mounts);
+        for hook in &edits.hooks {
+            if !HOOK_NAMES.contains(&hook.hook_name.as_str()) {
+                return Err(format!(
+                    "the GPU's CDI specification has a {} hook; only {} are supported",
+                    hook.hook_name,
+                    HOOK_NAMES.join(", ")
+                ));
+            }
+            self.hooks.push(Hook {
+                path: hook.path.clone(),
+                args: hook.args.clone(),
+                env: hook.env.clone(),
+                timeout_seconds: hook.timeout.unwrap_or(HOOK_SECONDS),
+            });
+        }
+        Ok(())
+    }
+}
+
+fn set(launch: &mut Launch, name: &str, value: &str) {
+    launch.environment.retain(|(known, _)| known != name);
+    launch.environment.push((name.to_owned(), value.to_owned()));
+}
+
+/// The real path of a requested device file, if the operator allows it.
+fn allowed(host: &str, allowed: &[PathBuf]) -> Result<PathBuf, String> {
+    let real = fs::canonicalize(host).ok();
+    let mut roots = allowed
+        .iter()
+        .filter_map(|root| fs::canonicalize(root).ok());
+    real.filter(|real| roots.any(|root| real.starts_with(root)))
+        .ok_or_else(|| {
+            format!(
+                "the device {host} is missing on this agent or not open to tasks; the operator \
+                 can allow it with --allowed-devices"
+            )
+        })
+}
+
+/// The host's device file `host`, at `path` in the container.
+fn device(host: &Path, path: &str) -> Result<Device, String> {
+    let failed = |why: &dyn std::fmt::Display| {
+        format!(
+            "cannot use the device {}: {why}; name a device file whose driver is loaded",
+            host.display()
+        )
+    };
+    let found = fs::metadata(host).map_err(|error| failed(&error))?;
+    let kind = found.file_type();
+    if !kind.is_char_device() && !kind.is_block_device() {
+        return Err(failed(&"it is not a device file"));
+    }
+    Ok(Device {
+        path: path.to_owned(),
+        is_block: kind.is_block_device(),
+        number: found.rdev(),
+    })
+}
+
+fn device_of(node: &Node) -> Result<Device, String> {
+    if !node.path.strip_prefix("/dev/").is_some_and(is_inside) {
+        return Err(format!(
+            "the GPU's CDI specification has the device {:?}; only paths below /dev are supported",
+            node.path
+        ));
+    }
+    if node.major == 0 {
+        let host = node.host_path.as_ref().unwrap_or(&node.path);
+        return device(Path::new(host), &node.path);
+    }
+    Ok(Device {
+        path: node.path.clone(),
+        is_block: node.kind.as_deref() == Some("b"),
+        number: makedev(node.major, node.minor),
+    })
+}
+
+/// The NVIDIA devices of a host without a CDI specification.
+fn nvidia(dev: &Path) -> Option<Gpus> {
+    let edits = |names: Vec<String>| Edits {
+        device_nodes: (names.into_iter())
+            .map(|name| Node {
+                path: format!("/dev/{name}"),
+                host_path: Some(dev.join(name).to_string_lossy().into_owned()),
+                ..Node::default()
+            })
+            .collect(),
+        ..Edits::default()
+    };
+    let number = |entry: fs::DirEntry| -> Option<u32> {
+        entry
+            .file_name()
+            .to_str()?
+            .strip_prefix("nvidia")?
+            .parse()
+            .ok()
+    };
+    let mut numbers: Vec<u32> = fs::read_dir(dev)
+        .ok()?
+        .flatten()
+        .filter_map(number)
+        .collect();
+    numbers.sort_unstable();
+    let common = NVIDIA_COMMON.iter().filter(|name| dev.join(name).exists());
+    (!numbers.is_empty()).then(|| Gpus {
+        common: edits(common.map(|name| (*name).to_owned()).collect()),
+        each: (numbers.iter())
+            .map(|number| edits(vec![format!("nvidia{number}")]))
+            .collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_specification_gpus_are_the_nvidia_devices_in_order() {
+        let dev = tempfile::tempdir().unwrap();
+        assert!(nvidia(dev.path()).is_none());
+        for name in ["nvidia10", "nvidia2", "nvidiactl", "sda"] {
+            fs::write(dev.path().join(name), "").unwrap();
+        }
+        let gpus = nvidia(dev.path()).unwrap();
+        let all = std::iter::once(&gpus.common).chain(&gpus.each);
+        let paths: Vec<&str> = all
+            .flat_map(|edits| &edits.device_nodes)
+            .map(|node| node.path.as_str())
+            .collect();
+        assert_eq!(paths, ["/dev/nvidiactl", "/dev/nvidia2", "/dev/nvidia10"]);
+    }
+}

@@ -1,0 +1,131 @@
+//! The `hosts`, `hostname` and `resolv.conf` of a container with an image.
+
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr};
+
+use allotment_images::run_options::HOST_GATEWAY;
+use allotment_network::Dns;
+
+use crate::core::network::Network;
+
+const STANDARD_HOSTS: &str = "127.0.0.1\tlocalhost\n\
+                              ::1\tlocalhost ip6-localhost ip6-loopback\n\
+                              fe00::0\tip6-localnet\n\
+                              ff00::0\tip6-mcastprefix\n\
+                              ff02::1\tip6-allnodes\n\
+                              ff02::2\tip6-allrouters\n";
+
+/// Files that a container finds in `/etc`.
+pub(super) struct Files {
+    pub(super) hostname: String,
+    /// The name and contents of each.
+    pub(super) texts: [(&'static str, String); 3],
+}
+
+impl Files {
+    /// `addresses` and `dns` are those of the container's own network, if it has one. Blocks.
+    pub(super) fn of(
+        hostname: Option<&str>,
+        network: &Network,
+        (addresses, gateway): (Option<&[IpAddr]>, Option<IpAddr>),
+        dns: Option<Dns>,
+    ) -> Self {
+        let of_host = |path: &str| fs::read_to_string(path).unwrap_or_default();
+        let hostname = match hostname {
+            Some(name) => name.to_owned(),
+            None => (nix::unistd::gethostname()
+                .unwrap_or_default()
+                .to_string_lossy())
+            .into_owned(),
+        };
+        let mut hosts = match addresses {
+            None => of_host("/etc/hosts"),
+            Some(addresses) => own_hosts(&hostname, addresses),
+        };
+        if !hosts.ends_with('\n') {
+            hosts.push('\n');
+        }
+        let gateway = gateway
+            .unwrap_or_else(|| Ipv4Addr::LOCALHOST.into())
+            .to_string();
+        for (name, address) in &network.hosts {
+            let address = if address == HOST_GATEWAY {
+                &gateway
+            } else {
+                address
+            };
+            hosts.push_str(&format!("{address}\t{name}\n"));
+        }
+        let resolv = match dns.filter(|dns| *dns != Dns::default()) {
+            None => of_host("/etc/resolv.conf"),
+            Some(dns) => resolv(&dns),
+        };
+        Self {
+            texts: [
+                ("hosts", hosts),
+                ("hostname", format!("{hostname}\n")),
+                ("resolv.conf", overridden(&resolv, &network.dns)),
+            ],
+            hostname,
+        }
+    }
+}
+
+fn own_hosts(hostname: &str, addresses: &[IpAddr]) -> String {
+    let names = match hostname.split_once('.') {
+        Some((short, _)) => format!("{hostname} {short}"),
+        None => hostname.to_owned(),
+    };
+    let own = addresses
+        .iter()
+        .map(|address| format!("{address}\t{names}\n"));
+    STANDARD_HOSTS.to_owned() + &own.collect::<String>()
+}
+
+fn resolv(dns: &Dns) -> String {
+    let servers = dns.servers.iter();
+    let mut text: String = servers
+        .map(|server| format!("nameserver {server}\n"))
+        .collect();
+    // The domain `.` stands for none.
+    let search = dns.search.iter().filter(|domain| *domain != ".");
+    let search: Vec<String> = search.cloned().collect();
+    for (word, values) in [("search", &search), ("options", &dns.options)] {
+        if !values.is_empty() {
+            text.push_str(&format!("{word} {}\n", values.join(" ")));
+        }
+    }
+    text
+}
+
+/// Servers, search domains and options each replace only their own lines of a `resolv.conf`.
+fn overridden(text: &str, asked: &Dns) -> String {
+    let is_kept = |line: &&str| match line.split_whitespace().next() {
+        Some("nameserver") => asked.servers.is_empty(),
+        Some("search" | "domain") => asked.search.is_empty(),
+        Some("options") => asked.options.is_empty(),
+        _ => true,
+    };
+    let kept = text.lines().filter(is_kept).map(|line| format!("{line}\n"));
+    kept.collect::<String>() + &resolv(asked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_domains_alone_keep_the_name_servers() {
+        let host = "nameserver 192.0.2.1\ndomain old\noptions ndots:2";
+        let search = |domain: &str| Dns {
+            search: vec![domain.to_owned()],
+            ..Dns::default()
+        };
+        let kept = "nameserver 192.0.2.1\noptions ndots:2\n";
+        assert_eq!(
+            overridden(host, &search("new")),
+            format!("{kept}search new\n")
+        );
+        assert_eq!(overridden(host, &search(".")), kept);
+    }
+}

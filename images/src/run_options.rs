@@ -1,0 +1,662 @@
+//! The options of `docker run` that a task gives as `parameters`.
+//!
+//! Frameworks check them at submission and agents apply them, with this one parser. An option is
+//! applied, needs no action, or is rejected by name.
+
+use std::net::IpAddr;
+
+use crate::capabilities::Capabilities;
+
+/// No limit, or all capabilities.
+pub const UNLIMITED: u64 = u64::MAX;
+
+/// The most volumes of one container.
+pub const VOLUMES_MAX: usize = 64;
+
+/// The address of `add-host` that stands for the agent's machine.
+pub const HOST_GATEWAY: &str = "host-gateway";
+
+/// Options that describe what every container has anyway, or that only Docker's own commands show.
+/// `publish` is applied together with the port mappings.
+const NO_ACTION: [&str; 10] = [
+    "init",
+    "interactive",
+    "label",
+    "log-driver",
+    "log-opt",
+    "name",
+    "platform",
+    "publish",
+    "restart",
+    "rm",
+];
+
+/// The names of `ulimit`.
+const ULIMITS: [&str; 16] = [
+    "as",
+    "core",
+    "cpu",
+    "data",
+    "fsize",
+    "locks",
+    "memlock",
+    "msgqueue",
+    "nice",
+    "nofile",
+    "nproc",
+    "rss",
+    "rtprio",
+    "rttime",
+    "sigpending",
+    "stack",
+];
+
+/// The options of one container.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RunOptions {
+    /// Variables, in order.
+    pub environment: Vec<(String, String)>,
+    /// Replaces the image's entrypoint; an empty one removes it.
+    pub entrypoint: Option<Vec<String>>,
+    /// An absolute path.
+    pub working_dir: Option<String>,
+    /// `user[:group]`, by names of the image or by numbers.
+    pub user: Option<String>,
+    /// Supplementary groups, by names of the image or by numbers.
+    pub groups: Vec<String>,
+    /// The number of the signal that stops the main process.
+    pub stop_signal: Option<i32>,
+    /// The root file system is read-only.
+    pub read_only: bool,
+    /// Mount points and mount options of in-memory file systems.
+    pub tmpfs: Vec<(String, String)>,
+    /// The container's host name.
+    pub hostname: Option<String>,
+    /// The name of a network.
+    pub network: Option<String>,
+    /// Names for `/etc/hosts`, each with an address or [`HOST_GATEWAY`].
+    pub hosts: Vec<(String, String)>,
+    /// Name servers.
+    pub dns_servers: Vec<IpAddr>,
+    /// Search domains.
+    pub dns_search: Vec<String>,
+    /// Resolver options.
+    pub dns_options: Vec<String>,
+    /// Volumes.
+    pub volumes: Vec<Volume>,
+    /// The name, soft limit and hard limit of each `ulimit`.
+    pub ulimits: Vec<(String, u64, u64)>,
+    /// One bit for each capability, or [`UNLIMITED`].
+    pub added_capabilities: u64,
+    /// One bit for each capability, or [`UNLIMITED`].
+    pub dropped_capabilities: u64,
+    /// The size of `/dev/shm`.
+    pub shm_bytes: Option<u64>,
+    /// It shares the host's IPC namespace.
+    pub host_ipc: bool,
+    /// It shares the host's PID namespace.
+    pub host_pid: bool,
+    /// It has no system call filter.
+    pub seccomp_unconfined: bool,
+    /// Set-user-id programs and file capabilities have no effect, even if the agent allows them.
+    pub no_new_privileges: bool,
+    /// Device files: the path on the host and the path in the container.
+    pub devices: Vec<(String, String)>,
+    /// Kernel settings of the container's own namespaces.
+    pub sysctls: Vec<(String, String)>,
+    /// A limit on processes and threads.
+    pub pids_limit: Option<u64>,
+}
+
+/// The value of `volume`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Volume {
+    /// Where its files are.
+    pub source: VolumeSource,
+    /// The mount point, an absolute path.
+    pub path: String,
+    /// It is mounted read-only.
+    pub read_only: bool,
+    /// If it is empty, it receives the image's files at `path`.
+    pub populate: bool,
+}
+
+/// Where the files of a [`Volume`] are.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum VolumeSource {
+    /// In a new directory for each task.
+    Anonymous,
+    /// In a directory that the agent keeps under this name.
+    Named(String),
+    /// At this absolute path of the host.
+    Host(String),
+}
+
+impl RunOptions {
+    /// Adds one option, whose `key` may start with dashes.
+    ///
+    /// # Errors
+    /// Why the option or its value is rejected.
+    pub fn read(&mut self, key: &str, value: &str) -> Result<(), String> {
+        if value.contains('\0') {
+            return Err("it contains a NUL byte; remove it".to_owned());
+        }
+        let key = key.trim_start_matches('-').to_ascii_lowercase();
+        // Spaces around a variable's value are part of it.
+        let (whole, value) = (value.trim_start(), value.trim());
+        let own = || value.to_owned();
+        match key.as_str() {
+            "env" | "e" => self.environment.push(pair(whole, "NAME=VALUE")?),
+            "entrypoint" => self.entrypoint = Some(Vec::from_iter((!value.is_empty()).then(own))),
+            "workdir" | "w" if value.is_empty() => {}
+            "workdir" | "w" => self.working_dir = Some(absolute(value)?),
+            "user" | "u" => self.user = Some(own()),
+            "group-add" => self.groups.push(own()),
+            "stop-signal" => {
+                let signal = signal_number(value).ok_or("it is no signal; use one like SIGQUIT")?;
+                self.stop_signal = Some(signal);
+            }
+            "read-only" => self.read_only = flag(value)?,
+            "tmpfs" => self.tmpfs.push(tmpfs(value)?),
+            "hostname" | "h" => self.hostname = Some(hostname(value)?),
+            "network" | "net" if value.starts_with("container:") => {
+                return Err("only containers of one pod can share a network".to_owned());
+            }
+            "network" | "net" => self.network = Some(own()),
+            "add-host" => self.hosts.push(host(value)?),
+            "dns" => self.dns_servers.push(address(value)?),
+            "dns-search" => self.dns_search.push(own()),
+            "dns-option" | "dns-opt" => self.dns_options.push(own()),
+            "volume" | "v" => self.volumes.push(value.parse()?),
+            "mount" => self.read_mount(value)?,
+            "device" => self.devices.push(device(value)?),
+            "sysctl" => self.sysctls.push(sysctl(value)?),
+            "ulimit" => self.ulimits.push(ulimit(value)?),
+            "pids-limit" => {
+                let limit: i64 = value.parse().map_err(|_| "it is not a whole number")?;
+                self.pids_limit = u64::try_from(limit).ok().filter(|limit| *limit > 0);
+            }
+            "cap-add" => self.added_capabilities |= capabilities(value)?,
+            "cap-drop" => self.dropped_capabilities |= capabilities(value)?,
+            "privileged" if flag(value)? => {
+                self.added_capabilities = UNLIMITED;
+                self.seccomp_unconfined = true;
+            }
+            "privileged" => {}
+            "shm-size" => self.shm_bytes = Some(size(value)?),
+            "ipc" => match value {
+                "host" => self.host_ipc = true,
+                "" | "private" | "none" | "shareable" => {}
+                _ => return Err("only `private` and `host` are supported".to_owned()),
+            },
+            "pid" => match value {
+                "host" => self.host_pid = true,
+                "" => {}
+                _ => return Err("only `host` is supported".to_owned()),
+            },
+            "security-opt" => self.read_security(value)?,
+            known if NO_ACTION.contains(&known) => {}
+            other => return Err(format!("this option is not supported; {}", instead(other))),
+        }
+        Ok(())
+    }
+
+    /// `type=bind,src=/a,dst=/b,readonly`.
+    fn read_mount(&mut self, value: &str) -> Result<(), String> {
+        let (mut kind, mut source, mut path) = ("volume", "", "");
+        let mut options = Vec::new();
+        for field in value.split(',') {
+            match field.split_once('=').unwrap_or((field, "")) {
+                ("type", value) => kind = value,
+                ("source" | "src", value) => source = value,
+                ("target" | "destination" | "dst", value) => path = value,
+                ("readonly" | "ro", value) => options.extend(flag(value)?.then(|| "ro".to_owned())),
+                ("volume-nocopy", value) => {
+                    options.extend(flag(value)?.then(|| "nocopy".to_owned()))
+                }
+                ("tmpfs-size", value) => options.push(format!("size={}", size(value)?)),
+                ("tmpfs-mode", value) => options.push(format!("mode={value}")),
+                ("bind-propagation" | "consistency", value) => options.push(value.to_owned()),
+                _ => return Err(format!("the field {field:?} is not supported; remove it")),
+            }
+        }
+        let options = options.join(",");
+        match kind {
+            "tmpfs" => self.tmpfs.push(tmpfs(&format!("{path}:{options}"))?),
+            "volume" if source.is_empty() => self.volumes.push(Volume::new(None, path, &options)?),
+            "volume" | "bind" => self
+                .volumes
+                .push(Volume::new(Some(source), path, &options)?),
+            _ => return Err(format!("the type {kind:?} is not bind, volume or tmpfs")),
+        }
+        Ok(())
+    }
+
+    fn read_security(&mut self, value: &str) -> Result<(), String> {
+        match value.split_once(['=', ':']).unwrap_or((value, "")) {
+            ("seccomp", "unconfined") => self.seccomp_unconfined = true,
+            ("no-new-privileges", value) => self.no_new_privileges = flag(value)?,
+            // No container has an AppArmor profile or an SELinux label.
+            ("apparmor", "unconfined") | ("label", "disable") => {}
+            _ => {
+                return Err(
+                    "only no-new-privileges, seccomp=unconfined, apparmor=unconfined and \
+                     label=disable are supported"
+                        .to_owned(),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no `sysctl` would change the host.
+    ///
+    /// # Errors
+    /// The setting, and the namespace that it needs.
+    pub fn check_sysctls(&self, has_own_network: bool) -> Result<(), String> {
+        for (name, _) in &self.sysctls {
+            if name.starts_with("net.") && !has_own_network {
+                return Err(format!(
+                    "the sysctl {name} would change the host's network; use a bridge network"
+                ));
+            }
+            if is_ipc_sysctl(name) && self.host_ipc {
+                return Err(format!(
+                    "the sysctl {name} would change the host's IPC namespace; remove ipc=host"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What to do in place of an unsupported option.
+fn instead(key: &str) -> &'static str {
+    match key {
+        "" => "name a long option of docker run",
+        "cpus" | "memory" | "m" | "cpu-shares" | "memory-swap" => {
+            "limits come from the task's resources"
+        }
+        "gpus" => "request GPUs as a resource",
+        "p" | "publish-all" => "use port mappings",
+        "link" => "make a pod of both containers, or publish the other's ports",
+        "volumes-from" => "give both containers the same named volume, or make a pod of them",
+        _ => "remove it",
+    }
+}
+
+impl std::str::FromStr for Volume {
+    type Err = String;
+
+    /// Reads `[SOURCE:]PATH[:OPTIONS]`.
+    fn from_str(value: &str) -> Result<Self, String> {
+        let parts: Vec<&str> = value.split(':').collect();
+        match parts[..] {
+            [path] => Self::new(None, path, ""),
+            [source, path] => Self::new(Some(source), path, ""),
+            [source, path, options] => Self::new(Some(source), path, options),
+            _ => Err("write SOURCE:PATH or SOURCE:PATH:ro".to_owned()),
+        }
+    }
+}
+
+impl Volume {
+    fn new(source: Option<&str>, path: &str, options: &str) -> Result<Self, String> {
+        let source = source.map_or(Ok(VolumeSource::Anonymous), volume_source)?;
+        let mut volume = Self {
+            populate: !matches!(source, VolumeSource::Host(_)),
+            source,
+            path: mount_point(path)?,
+            read_only: false,
+        };
+        for option in options.split(',') {
+            match option {
+                "ro" => volume.read_only = true,
+                "nocopy" => volume.populate = false,
+                // SELinux labels, hints for macOS, and the propagation that volumes have anyway.
+                "" | "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" | "private"
+                | "rprivate" | "slave" | "rslave" => {}
+                _ => {
+                    return Err(format!(
+                        "the mount option {option:?} is not supported; use ro, rw or nocopy"
+                    ));
+                }
+            }
+        }
+        Ok(volume)
+    }
+}
+
+fn volume_source(source: &str) -> Result<VolumeSource, String> {
+    if source.starts_with('/') {
+        return absolute(source).map(VolumeSource::Host);
+    }
+    let is_name = source.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && source.len() <= 200
+        && is_word(source);
+    if is_name {
+        return Ok(VolumeSource::Named(source.to_owned()));
+    }
+    Err(format!(
+        "{source:?} is neither an absolute path nor a volume name of up to 200 letters, digits and \
+         `_.-`"
+    ))
+}
+
+fn is_word(text: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
+    !text.is_empty() && text.chars().all(is_plain)
+}
+
+/// The number of a signal that is written as `SIGQUIT`, `quit`, `3` or `RTMIN+3`.
+pub fn signal_number(text: &str) -> Option<i32> {
+    // As in glibc and Docker, whichever C library the agent has.
+    const RTMIN: i32 = 34;
+    const RTMAX: i32 = 64;
+    let name = text.trim().to_ascii_uppercase();
+    let name = name.strip_prefix("SIG").unwrap_or(&name);
+    let offset = |text: &str| match text {
+        "" => Some(0),
+        _ => text.parse::<i8>().ok().map(i32::from),
+    };
+    let number = match (name.strip_prefix("RTMIN"), name.strip_prefix("RTMAX")) {
+        (Some(above), _) => RTMIN + offset(above)?,
+        (_, Some(below)) => RTMAX + offset(below)?,
+        _ => match format!("SIG{name}").parse::<nix::sys::signal::Signal>() {
+            Ok(signal) => signal as i32,
+            Err(_) => name.parse().ok()?,
+        },
+    };
+    (1..=RTMAX).contains(&number).then_some(number)
+}
+
+fn flag(value: &str) -> Result<bool, String> {
+    match value.to_ascii_lowercase().as_str() {
+        "" | "true" | "t" | "1" => Ok(true),
+        "false" | "f" | "0" => Ok(false),
+        _ => Err("it is neither true nor false".to_owned()),
+    }
+}
+
+fn pair(value: &str, form: &str) -> Result<(String, String), String> {
+    match value.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
+        _ => Err(format!("it has no `=`; write {form}")),
+    }
+}
+
+fn address(text: &str) -> Result<IpAddr, String> {
+    let bare = text.trim_start_matches('[').trim_end_matches(']');
+    bare.parse()
+        .map_err(|_| format!("{text:?} is not an IP address"))
+}
+
+fn host(value: &str) -> Result<(String, String), String> {
+    let (name, to) = value.split_once([':', '=']).ok_or("write NAME:ADDRESS")?;
+    if name.is_empty() || name.contains(char::is_control) {
+        return Err("write NAME:ADDRESS".to_owned());
+    }
+    let to = match to {
+        HOST_GATEWAY => to.to_owned(),
+        _ => address(to)?.to_string(),
+    };
+    Ok((name.to_owned(), to))
+}
+
+/// Checks a container's host name.
+///
+/// # Errors
+/// What a host name may contain.
+pub fn hostname(name: &str) -> Result<String, String> {
+    if name.len() <= 64 && is_word(name) {
+        return Ok(name.to_owned());
+    }
+    Err("a host name has up to 64 letters, digits and `_.-`".to_owned())
+}
+
+/// An absolute path without `.`, `..` and repeated slashes. As in Docker, links play no part in it.
+///
+/// # Errors
+/// The path is relative.
+pub fn absolute(path: &str) -> Result<String, String> {
+    if !path.starts_with('/') || path.contains('\0') {
+        return Err(format!("{path:?} is not an absolute path"));
+    }
+    let mut parts = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            name => parts.push(name),
+        }
+    }
+    Ok(format!("/{}", parts.join("/")))
+}
+
+/// The same for a path that something is mounted on.
+///
+/// # Errors
+/// The path is relative, or the root.
+pub fn mount_point(path: &str) -> Result<String, String> {
+    match absolute(path)? {
+        root if root == "/" => Err("nothing can be mounted on /; choose a directory".to_owned()),
+        path => Ok(path),
+    }
+}
+
+/// `/run:size=64m,noexec`.
+fn tmpfs(value: &str) -> Result<(String, String), String> {
+    const FLAGS: [&str; 12] = [
+        "", "ro", "rw", "exec", "noexec", "nosuid", "nodev", "noatime", "relatime", "noswap",
+        "inode32", "inode64",
+    ];
+    const SETTINGS: [&str; 8] = [
+        "size",
+        "mode",
+        "uid",
+        "gid",
+        "nr_inodes",
+        "nr_blocks",
+        "huge",
+        "mpol",
+    ];
+    let (path, options) = value.split_once(':').unwrap_or((value, ""));
+    let is_known = |option: &&str| match option.split_once('=') {
+        Some((name, value)) => SETTINGS.contains(&name) && !value.is_empty(),
+        None => FLAGS.contains(option),
+    };
+    match options.split(',').find(|option| !is_known(option)) {
+        Some(option) => Err(format!(
+            "the mount option {option:?} is not supported; use size=, mode=, uid=, gid=, ro or exec"
+        )),
+        None => Ok((mount_point(path)?, options.to_owned())),
+    }
+}
+
+/// `/dev/fuse[:/dev/fuse][:rwm]`.
+fn device(value: &str) -> Result<(String, String), String> {
+    let parts: Vec<&str> = value.split(':').collect();
+    let (host, path, access) = match parts[..] {
+        [host] => (host, host, "rw"),
+        [host, path] if path.starts_with('/') => (host, path, "rw"),
+        [host, access] => (host, host, access),
+        [host, path, access] => (host, path, access),
+        _ => return Err("write HOST_PATH[:PATH]".to_owned()),
+    };
+    if !["rw", "rwm"].contains(&access) {
+        return Err(format!(
+            "the access {access:?} cannot be enforced; use rw or rwm"
+        ));
+    }
+    let path = absolute(path)?;
+    if !path.starts_with("/dev/") {
+        return Err(format!("{path:?} is not below /dev; name a device file"));
+    }
+    Ok((absolute(host)?, path))
+}
+
+fn is_ipc_sysctl(name: &str) -> bool {
+    const KERNEL: [&str; 8] = [
+        "msgmax",
+        "msgmnb",
+        "msgmni",
+        "sem",
+        "shmall",
+        "shmmax",
+        "shmmni",
+        "shm_rmid_forced",
+    ];
+    let of_kernel = name.strip_prefix("kernel.");
+    name.starts_with("fs.mqueue.") || of_kernel.is_some_and(|name| KERNEL.contains(&name))
+}
+
+fn sysctl(value: &str) -> Result<(String, String), String> {
+    let (name, value) = pair(value, "NAME=VALUE")?;
+    if !name.split('.').all(is_word) || !(name.starts_with("net.") || is_ipc_sysctl(&name)) {
+        return Err(format!(
+            "{name:?} is not a setting of the container's network or IPC namespace; set it on the \
+             agent's host"
+        ));
+    }
+    Ok((name, value))
+}
+
+fn capabilities(value: &str) -> Result<u64, String> {
+    if value.eq_ignore_ascii_case("all") {
+        return Ok(UNLIMITED);
+    }
+    let read: Result<Capabilities, _> = value.parse();
+    read.map(Capabilities::bits)
+        .map_err(|error| error.to_string())
+}
+
+/// `nofile=1024:2048`.
+fn ulimit(value: &str) -> Result<(String, u64, u64), String> {
+    let (name, limits) = pair(value, "NAME=SOFT[:HARD]")?;
+    if !ULIMITS.contains(&name.to_ascii_lowercase().as_str()) {
+        return Err(format!(
+            "there is no limit {name:?}; use one of {}",
+            ULIMITS.join(", ")
+        ));
+    }
+    let (soft, hard) = limits.split_once(':').unwrap_or((&limits, &limits));
+    let number = |text: &str| match text {
+        "-1" | "unlimited" => Ok(UNLIMITED),
+        _ => text
+            .parse()
+            .map_err(|_| format!("{text:?} is not a whole number")),
+    };
+    let (soft, hard) = (number(soft)?, number(hard)?);
+    if soft > hard {
+        return Err("its soft limit is above the hard one".to_owned());
+    }
+    Ok((name, soft, hard))
+}
+
+/// `64m` or `1.5GiB`, as Docker reads sizes.
+fn size(value: &str) -> Result<u64, String> {
+    let lower = value.to_ascii_lowercase();
+    let digits = lower.trim_end_matches(|c: char| c.is_ascii_alphabetic() || c == ' ');
+    let shift = match lower.get(digits.len()..).unwrap_or_default().trim() {
+        "" | "b" => Some(0),
+        "k" | "kb" | "kib" => Some(10),
+        "m" | "mb" | "mib" => Some(20),
+        "g" | "gb" | "gib" => Some(30),
+        "t" | "tb" | "tib" => Some(40),
+        _ => None,
+    };
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let bytes = || {
+        let scaled: u128 = format!("{whole}{fraction}").parse().ok()?;
+        let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+        u64::try_from(scaled.checked_mul(1 << shift?)? / scale).ok()
+    };
+    bytes().ok_or_else(|| "it is not a size such as 64m".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(parameters: &[(&str, &str)]) -> Result<RunOptions, String> {
+        let mut options = RunOptions::default();
+        for (key, value) in parameters {
+            options.read(key, value)?;
+        }
+        Ok(options)
+    }
+
+    #[test]
+    fn values_are_read_as_docker_reads_them() {
+        let options = of(&[
+            ("--env", "A=b=c "),
+            ("Hostname", "web_1"),
+            ("volume", "/srv/data:/data:ro"),
+            ("volume", "/scratch"),
+            ("mount", "src=db.1,dst=/db,volume-nocopy"),
+            ("cap-add", "NET_ADMIN"),
+            ("shm-size", "1.5GiB"),
+            ("stop-signal", "RTMIN+3"),
+            ("device", "/dev/sdb:/dev/xvdb:rwm"),
+            ("pids-limit", "-1"),
+        ])
+        .unwrap();
+        assert_eq!(options.environment, [("A".to_owned(), "b=c ".to_owned())]);
+        assert_eq!(options.hostname.as_deref(), Some("web_1"));
+        let volumes = options.volumes.into_iter();
+        let volumes: Vec<_> = volumes
+            .map(|volume| (volume.source, volume.read_only, volume.populate))
+            .collect();
+        assert_eq!(
+            volumes,
+            [
+                (VolumeSource::Host("/srv/data".to_owned()), true, false),
+                (VolumeSource::Anonymous, false, true),
+                (VolumeSource::Named("db.1".to_owned()), false, false),
+            ]
+        );
+        assert_eq!(options.added_capabilities, 1 << 12);
+        assert_eq!(options.shm_bytes, Some(3 << 29));
+        assert_eq!(options.stop_signal, Some(37));
+        assert_eq!(options.devices[0].1, "/dev/xvdb");
+        assert_eq!(options.pids_limit, None);
+    }
+
+    #[test]
+    fn a_rejection_names_the_cause() {
+        for (key, value, why) in [
+            ("memory", "1g", "resources"),
+            ("volume", "../data:/data", "neither an absolute path"),
+            ("volume", "/a:../b", "absolute"),
+            ("device", "/dev/null:/dev/../etc/x", "below /dev"),
+            ("mount", "type=npipe,dst=/a", "npipe"),
+            ("volume", "/a:/b:shared", "\"shared\""),
+            ("ulimit", "open=3", "\"open\""),
+            ("cap-add", "FLY", "FLY"),
+            ("env", "HOME", "`=`"),
+            ("dns", "ns.example", "not an IP address"),
+            ("add-host", "a\nb:10.0.0.1", "NAME:ADDRESS"),
+            ("shm-size", "much", "64m"),
+            ("ipc", "container:web", "private"),
+            ("net", "container:web", "pod"),
+            ("stop-signal", "SIGNOPE", "SIGQUIT"),
+            ("workdir", "srv", "absolute"),
+            ("tmpfs", "/run:big", "\"big\""),
+            ("device", "/dev/sda:r", "enforced"),
+            ("sysctl", "kernel.core_pattern=|/x", "agent's host"),
+            ("sysctl", "net./../kernel.panic=1", "agent's host"),
+        ] {
+            let error = of(&[(key, value)]).unwrap_err();
+            assert!(error.contains(why), "{key}={value}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_sysctl_needs_its_own_namespace() {
+        let network = of(&[("sysctl", "net.core.somaxconn=999")]).unwrap();
+        assert_eq!(network.check_sysctls(true), Ok(()));
+        assert!(network.check_sysctls(false).is_err());
+        let ipc = of(&[("sysctl", "kernel.shmmax=1"), ("ipc", "host")]).unwrap();
+        assert!(ipc.check_sysctls(true).is_err());
+    }
+}
