@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 
 use crate::cni::Attachment;
-use crate::request::{PortMapping, Protocol};
+use crate::request::PortMapping;
 use crate::subnet::Subnet;
 
 /// What is known of one container, also after a restart.
@@ -126,13 +126,12 @@ impl Books {
                         .to_owned(),
                 ));
             }
-            let host = (port.protocol, port.host_port);
-            if ports[..n].iter().any(|p| (p.protocol, p.host_port) == host) {
+            if ports[..n].iter().any(|other| other.overlaps(port)) {
                 return Err(Refusal::Wrong(format!(
                     "port {port} of the machine is asked for twice; publish one of them on another"
                 )));
             }
-            if let Some(holder) = self.holder(port.protocol, port.host_port) {
+            if let Some(holder) = self.holder(port) {
                 return Err(Refusal::Taken(format!(
                     "port {port} of the machine leads to container {holder} already; take another \
                      one, or stop that container first"
@@ -142,11 +141,8 @@ impl Books {
         Ok(())
     }
 
-    fn holder(&self, protocol: Protocol, host_port: u16) -> Option<&str> {
-        let has = |record: &Record| {
-            let mut ports = record.ports.iter();
-            ports.any(|port| port.protocol == protocol && port.host_port == host_port)
-        };
+    fn holder(&self, port: &PortMapping) -> Option<&str> {
+        let has = |record: &Record| record.ports.iter().any(|held| held.overlaps(port));
         let mut records = self.containers.iter();
         let (holder, _) = records.find(|(_, record)| has(record))?;
         Some(holder)
@@ -208,6 +204,7 @@ impl Books {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::request::Protocol;
 
     fn subnet() -> Subnet {
         "10.213.7.0/24".parse().unwrap()
@@ -218,6 +215,7 @@ mod tests {
             host_port,
             container_port: 80,
             protocol: Protocol::Tcp,
+            host_ip: None,
         }
     }
 

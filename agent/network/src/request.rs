@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
@@ -58,12 +58,32 @@ pub struct PortMapping {
     pub host_port: u16,
     pub container_port: u16,
     pub protocol: Protocol,
+    /// The only address of the machine that has the port; `None`: all of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_ip: Option<IpAddr>,
 }
 
-/// The machine's side of it, such as `8080/tcp`.
+impl PortMapping {
+    /// Whether both need the same socket of the machine.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        let addresses = self.host_ip.zip(other.host_ip);
+        (self.protocol, self.host_port) == (other.protocol, other.host_port)
+            && addresses.is_none_or(|(one, other)| one == other)
+    }
+}
+
+/// The machine's side of it, such as `8080/tcp` or `127.0.0.1:8080/tcp`.
 impl fmt::Display for PortMapping {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.host_port, self.protocol)
+        match self.host_ip {
+            Some(ip) => write!(
+                f,
+                "{}/{}",
+                SocketAddr::new(ip, self.host_port),
+                self.protocol
+            ),
+            None => write!(f, "{}/{}", self.host_port, self.protocol),
+        }
     }
 }
 

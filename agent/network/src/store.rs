@@ -179,4 +179,15 @@ mod tests {
             assert!(!is_id(wrong), "{wrong}");
         }
     }
+
+    #[test]
+    fn a_record_from_before_host_addresses_is_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::open(folder.path()).unwrap();
+        let old = r#"{"by":{"Agent":"10.213.7.2"},"ports":[{"host_port":8080,"container_port":80,"protocol":"tcp"}]}"#;
+        fs::write(store.file("web"), old).unwrap();
+        let record = &store.records().unwrap()["web"];
+        assert_eq!(record.ports[0].host_ip, None);
+        assert_eq!(serde_json::to_string(record).unwrap(), old);
+    }
 }

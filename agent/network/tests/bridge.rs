@@ -132,15 +132,27 @@ fn the_table_is_what_its_page_says() {
 		elements = {{ {subnet}.2 . {subnet}.2 }}
 	}}
 
+	map bound_tcp {{
+		type ipv4_addr . inet_service : ipv4_addr . inet_service
+	}}
+
+	map bound_udp {{
+		type ipv4_addr . inet_service : ipv4_addr . inet_service
+	}}
+
 	chain prerouting {{
 		type nat hook prerouting priority dstnat; policy accept;
 		fib daddr type local dnat ip to meta l4proto . th dport map @ports
+		dnat ip to ip daddr . tcp dport map @bound_tcp
+		dnat ip to ip daddr . udp dport map @bound_udp
 	}}
 
 	chain output {{
 		type nat hook output priority -100; policy accept;
 		ip daddr 127.0.0.0/8 return
 		fib daddr type local dnat ip to meta l4proto . th dport map @ports
+		dnat ip to ip daddr . tcp dport map @bound_tcp
+		dnat ip to ip daddr . udp dport map @bound_udp
 	}}
 
 	chain postrouting {{

@@ -68,6 +68,13 @@ fn plugins_connect_publish_and_clean_up() {
         site.wait(networks.detach("connected"));
         assert_eq!(given_away(site.folder.path()).len(), 0);
         assert_eq!(site.client.ask(Protocol::Tcp, MACHINE, 8080), None);
+        let mut local = request("local", named(), &[(8081, 80)]);
+        let loopback = std::net::IpAddr::from([127, 0, 0, 1]);
+        local.ports.truncate(1);
+        local.ports[0].host_ip = Some(loopback);
+        let _local = site.container(&networks, local);
+        assert!(site.machine.ask(Protocol::Tcp, loopback, 8081).is_some());
+        assert_eq!(site.client.ask(Protocol::Tcp, MACHINE, 8081), None);
         let rules = site.machine.sh("iptables-save -t nat");
         assert!(!rules.contains("connected"), "{rules}");
     }

@@ -1,6 +1,7 @@
 //! What a task says of its network.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use allotment_network::{Dns, Network as Kind, PortMapping, Protocol};
 use allotment_proto::mesos;
@@ -70,6 +71,10 @@ impl Network {
                 }
             }
         }
+        let parameters = container.docker.iter().flat_map(|d| &d.parameters);
+        let publish =
+            parameters.filter(|parameter| parameter.key.trim_start_matches('-') == "publish");
+        let ports = restricted(&ports, publish.map(|parameter| parameter.value.as_str()))?;
         if own == Some(Kind::None) && !ports.is_empty() {
             return Err("published ports and no network; give it the network bridge".to_owned());
         }
@@ -152,7 +157,88 @@ fn port(host: u32, inside: u32, protocol: Option<&str>) -> Result<PortMapping, S
         host_port: number(host)?,
         container_port: number(inside)?,
         protocol,
+        host_ip: None,
     })
+}
+
+/// The value of Docker's parameter `publish`.
+struct Publish {
+    host_ip: Option<IpAddr>,
+    host_port: Option<u16>,
+    container_port: u16,
+    protocol: Protocol,
+}
+
+impl Publish {
+    /// Reads `[[HOSTIP:][HOSTPORT]:]CONTAINERPORT[/PROTOCOL]`.
+    fn parse(text: &str) -> Option<Self> {
+        let (text, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+        let mut parts = text.rsplitn(3, ':');
+        let container_port = parts.next()?.parse().ok()?;
+        let host_port = match parts.next() {
+            None | Some("" | "0") => None,
+            Some(port) => Some(port.parse().ok()?),
+        };
+        let host_ip: Option<IpAddr> = match parts.next() {
+            None | Some("") => None,
+            Some(ip) => Some(ip.trim_matches(['[', ']']).parse().ok()?),
+        };
+        Some(Self {
+            host_ip: host_ip
+                .map(|ip| ip.to_canonical())
+                .filter(|ip| !ip.is_unspecified()),
+            host_port,
+            container_port,
+            protocol: match &*protocol.to_ascii_lowercase() {
+                "tcp" => Protocol::Tcp,
+                "udp" => Protocol::Udp,
+                _ => return None,
+            },
+        })
+    }
+
+    fn matches(&self, port: &PortMapping) -> bool {
+        (self.container_port, self.protocol) == (port.container_port, port.protocol)
+            && self.host_port.is_none_or(|host| host == port.host_port)
+    }
+}
+
+/// `ports`, each restricted to the host addresses that the `publish` parameters give it.
+/// Parameters that name a mapping's host port take precedence over those that name none.
+fn restricted<'a>(
+    ports: &[PortMapping],
+    parameters: impl Iterator<Item = &'a str>,
+) -> Result<Vec<PortMapping>, String> {
+    let read = |text: &str| match Publish::parse(text) {
+        Some(publish) if ports.iter().any(|port| publish.matches(port)) => Ok(publish),
+        Some(_) => Err(format!(
+            "publish={text}, which matches none of its port mappings; declare the mapping on a \
+             network other than host, and leave the host port empty if it is assigned"
+        )),
+        None => Err(format!(
+            "publish={text}, which is invalid; write for example 127.0.0.1:8080:80/tcp"
+        )),
+    };
+    let parameters = parameters.map(read).collect::<Result<Vec<_>, _>>()?;
+    let mut all = Vec::new();
+    for port in ports {
+        let matching = parameters.iter().filter(|publish| publish.matches(port));
+        let closest = matching
+            .clone()
+            .filter_map(|publish| publish.host_port)
+            .next();
+        let matching = matching.filter(|publish| publish.host_port == closest);
+        let mut addresses: BTreeSet<_> = matching.map(|publish| publish.host_ip).collect();
+        if addresses.is_empty() || addresses.contains(&None) {
+            addresses = [None].into();
+        }
+        all.extend(
+            addresses
+                .into_iter()
+                .map(|host_ip| PortMapping { host_ip, ..*port }),
+        );
+    }
+    Ok(all)
 }
 
 #[cfg(test)]
@@ -214,5 +300,58 @@ mod tests {
             error.contains("31000") && error.contains("offer"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn publish_restricts_the_mappings_that_it_names() {
+        let published = |values: &[&str]| {
+            let mut container = docker(docker_info::Network::Bridge);
+            let docker = container.docker.as_mut().unwrap();
+            for host_port in [31001, 31002] {
+                docker.port_mappings.push(docker_info::PortMapping {
+                    host_port,
+                    container_port: 80,
+                    protocol: None,
+                });
+            }
+            docker
+                .parameters
+                .extend(values.iter().map(|value| mesos::Parameter {
+                    key: "publish".to_owned(),
+                    value: (*value).to_owned(),
+                }));
+            let ports = Network::of(&container, &Options::default())?.ports;
+            let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();
+            Ok::<_, String>(ports.join(" "))
+        };
+        for (values, expected) in [
+            (
+                &["127.0.0.1::80/udp"][..],
+                "127.0.0.1:31000/udp 31001/tcp 31002/tcp",
+            ),
+            (
+                &["127.0.0.1:31002:80"],
+                "31000/udp 31001/tcp 127.0.0.1:31002/tcp",
+            ),
+            (
+                &["127.0.0.1::80", "0.0.0.0:31001:80"],
+                "31000/udp 31001/tcp 127.0.0.1:31002/tcp",
+            ),
+            (
+                &["[::1]:31001:80", "10.0.0.1:31001:80/tcp"],
+                "31000/udp 10.0.0.1:31001/tcp [::1]:31001/tcp 31002/tcp",
+            ),
+        ] {
+            assert_eq!(published(values).unwrap(), expected);
+        }
+        for (value, why) in [
+            ("127.0.0.1::81", "matches none"),
+            ("127.0.0.1:8080:80", "matches none"),
+            ("localhost::80", "invalid"),
+            ("127.0.0.1::80/sctp", "invalid"),
+        ] {
+            let error = published(&[value]).unwrap_err();
+            assert!(error.contains(value) && error.contains(why), "{error}");
+        }
     }
 }

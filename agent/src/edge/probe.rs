@@ -147,7 +147,7 @@ async fn connect(at: Reached, ipv6: bool, port: u16) -> Result<TcpStream, Probed
     let (ip, port) = match at {
         Reached::At(address) => (address, port),
         Reached::Here => (here, port),
-        Reached::By(published) => (here, published),
+        Reached::By(published) => (published.host_ip.unwrap_or(here), published.host_port),
     };
     let connected = TcpStream::connect(SocketAddr::new(ip, port)).await;
     connected.map_err(|error| match error.kind() {

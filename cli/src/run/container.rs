@@ -26,9 +26,9 @@ pub(super) struct Flags {
     #[arg(long, value_name = "NAME", value_parser = image)]
     pub(super) image: Option<String>,
 
-    /// Publish a container port on the agent, such as `8080:80` or `53:53/udp`; `80` alone uses any
-    /// offered port (repeatable)
-    #[arg(long, short, value_name = "[HOST:]PORT[/udp]", value_parser = ports::parse)]
+    /// Publish a container port on the agent, such as `8080:80`, `127.0.0.1:8080:80` or `53:53/udp`;
+    /// `80` alone uses any offered port (repeatable)
+    #[arg(long, short, value_name = "[[IP:]HOST:]PORT[/udp]", value_parser = ports::parse)]
     publish: Vec<Published>,
 
     /// Mount a path of the agent's host, such as `/data:/data:ro`, or a named volume, such as
@@ -75,6 +75,14 @@ impl Flags {
             return Err(Failure::Usage(
                 "a named volume needs --image; to mount a directory, write ./NAME".to_owned(),
             ));
+        }
+        if self.image.is_none()
+            && let Some(address) = self.publish.iter().find_map(|port| port.address)
+        {
+            return Err(Failure::Usage(format!(
+                "--publish on the single address {address} needs --image; add it, or leave the \
+                 address out"
+            )));
         }
         let command = program(self.image.is_some(), self.entrypoint.as_deref(), words)?;
         let Some(container) = self.container() else {

@@ -1,14 +1,14 @@
 //! Ports of the agent that lead to the command: as they are typed, taken from an offer, told.
 
 use std::cmp::Reverse;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use allotment_framework_sdk::api::ContainerInfo;
 use allotment_framework_sdk::demand::Shape;
 use allotment_framework_sdk::{Command, Offer, Task};
 use allotment_proto::allot::{AgentView, ResourcesView};
 use allotment_proto::mesos::container_info::docker_info;
-use allotment_proto::mesos::network_info;
+use allotment_proto::mesos::{Parameter, network_info};
 use allotment_types::{Name, Ranges, Resources};
 
 /// A port of the command that others reach through one of the agent's.
@@ -18,6 +18,8 @@ pub(super) struct Published {
     host: Option<u16>,
     port: u16,
     udp: bool,
+    /// The agent's only address that has the port; `None`: all.
+    pub(super) address: Option<IpAddr>,
 }
 
 /// What the task needs with its ports.
@@ -45,17 +47,13 @@ pub(super) fn parse(text: &str) -> Result<Published, String> {
     };
     let mut parts = numbers.rsplitn(3, ':');
     let (port, host, address) = (parts.next(), parts.next(), parts.next());
-    if let Some(address) = address.filter(|address| !address.is_empty()) {
-        let bare = address.trim_start_matches('[').trim_end_matches(']');
-        let known: Result<IpAddr, _> = bare.parse();
-        let known = known.map_err(|_| format!("{address:?} is no address"))?;
-        if !known.is_unspecified() {
-            return Err(format!(
-                "ports are published on every address of the agent, and not on {address} alone; \
-                 leave the address out if that is what you want"
-            ));
-        }
-    }
+    let address = address
+        .filter(|address| !address.is_empty())
+        .map(|address| {
+            let known: Result<IpAddr, _> = address.trim_matches(['[', ']']).parse();
+            known.map_err(|_| format!("{address:?} is no address"))
+        });
+    let address = address.transpose()?.filter(|ip| !ip.is_unspecified());
     let number = |text: &str| match text.parse::<u16>() {
         Ok(port) if port > 0 => Ok(port),
         _ if text.contains('-') => Err("ranges are not taken; repeat --publish".to_owned()),
@@ -68,6 +66,7 @@ pub(super) fn parse(text: &str) -> Result<Published, String> {
         },
         port: number(port.unwrap_or_default())?,
         udp,
+        address,
     })
 }
 
@@ -110,10 +109,11 @@ pub(super) fn fit(task: &Task, wanted: &[Published], offer: &Offer) -> Option<(T
     let told = taken.iter().map(|(host, published)| {
         let protocol = if published.udp { "/udp" } else { "" };
         let port = published.port;
-        format!(
-            "port {port}{protocol} is reached at {}:{host}",
-            offer.hostname
-        )
+        let at = format!("{}:{host}", offer.hostname);
+        let at = published.address.map_or(at, |ip| {
+            format!("{} on {}", SocketAddr::new(ip, *host), offer.hostname)
+        });
+        format!("port {port}{protocol} is reached at {at}")
     });
     Some((task, told.collect()))
 }
@@ -134,6 +134,17 @@ fn map(container: &mut ContainerInfo, taken: &[(u16, Published)]) {
             protocol: protocol(port),
         });
         docker.port_mappings = mappings.collect();
+        // A mapping has no field for the address.
+        docker
+            .parameters
+            .extend(taken.iter().filter_map(|(host, port)| {
+                let socket = SocketAddr::new(port.address?, *host);
+                let protocol = if port.udp { "udp" } else { "tcp" };
+                Some(Parameter {
+                    key: "publish".to_owned(),
+                    value: format!("{socket}:{}/{protocol}", port.port),
+                })
+            }));
     } else if let Some(network) = container.network_infos.first_mut() {
         let mappings = taken.iter().map(|(host, port)| network_info::PortMapping {
             host_port: (*host).into(),
@@ -213,7 +224,16 @@ mod tests {
             ("80", None, 80, false),
             ("0:80", None, 80, false),
         ] {
-            assert_eq!(parse(text), Ok(Published { host, port, udp }), "{text}");
+            assert_eq!(
+                parse(text),
+                Ok(Published {
+                    host,
+                    port,
+                    udp,
+                    address: None
+                }),
+                "{text}"
+            );
         }
         for (text, part) in [
             ("", "is no port"),
@@ -222,12 +242,25 @@ mod tests {
             ("8080:65536", "is no port"),
             ("8080-8090:80", "repeat --publish"),
             ("8080:80/sctp", "neither tcp nor udp"),
-            ("127.0.0.1:8080:80", "every address"),
             ("here:8080:80", "no address"),
         ] {
             let error = parse(text).unwrap_err();
             assert!(error.contains(part), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn a_host_address_becomes_a_publish_parameter() {
+        let mut container = ContainerInfo {
+            docker: Some(Default::default()),
+            ..Default::default()
+        };
+        let wanted = published(&["127.0.0.1:8080:80", "[::1]::53/udp", "81"]);
+        let taken: Vec<_> = [8080, 31000, 31001].into_iter().zip(wanted).collect();
+        map(&mut container, &taken);
+        let parameters = container.docker.unwrap().parameters;
+        let values: Vec<_> = parameters.iter().map(|one| &one.value).collect();
+        assert_eq!(values, ["127.0.0.1:8080:80/tcp", "[::1]:31000:53/udp"]);
     }
 
     fn agent(total: &str, free: &str) -> AgentView {

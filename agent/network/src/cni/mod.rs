@@ -185,11 +185,15 @@ fn address_of(text: &Value) -> Option<IpAddr> {
 
 fn port_mappings(ports: &[PortMapping]) -> Value {
     let mapping = |port: &PortMapping| {
-        json!({
+        let mut mapping = json!({
             "hostPort": port.host_port,
             "containerPort": port.container_port,
             "protocol": port.protocol,
-        })
+        });
+        if let Some(ip) = port.host_ip {
+            mapping["hostIP"] = json!(ip);
+        }
+        mapping
     };
     ports.iter().map(mapping).collect()
 }
@@ -226,6 +230,7 @@ mod tests {
                 host_port: 8080,
                 container_port: 80,
                 protocol: Protocol::Tcp,
+                host_ip: None,
             }],
             hostname: Some("web".to_owned()),
             labels: [("a".to_owned(), "b".to_owned())].into(),

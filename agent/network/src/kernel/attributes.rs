@@ -46,19 +46,24 @@ impl Attributes {
     }
 }
 
-/// The value of the first attribute of that kind.
-pub(super) fn find(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
+/// The kind and value of each attribute.
+pub(super) fn each(mut attributes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     const NESTED_AND_ORDER: u16 = 0xc000;
-    loop {
+    std::iter::from_fn(move || {
         let (header, _) = attributes.split_first_chunk::<4>()?;
         let halves = [[header[0], header[1]], [header[2], header[3]]];
         let [length, kind] = halves.map(u16::from_ne_bytes);
         let length = usize::from(length).max(4);
-        if kind & !NESTED_AND_ORDER == wanted {
-            return attributes.get(4..length);
-        }
-        attributes = attributes.get(length.next_multiple_of(4)..)?;
-    }
+        let value = attributes.get(4..length)?;
+        let rest = attributes.get(length.next_multiple_of(4)..);
+        attributes = rest.unwrap_or_default();
+        Some((kind & !NESTED_AND_ORDER, value))
+    })
+}
+
+/// The value of the first attribute of that kind.
+pub(super) fn find(attributes: &[u8], wanted: u16) -> Option<&[u8]> {
+    each(attributes).find_map(|(kind, value)| (kind == wanted).then_some(value))
 }
 
 /// A text without the zero at its end.

@@ -1,12 +1,12 @@
 //! Other firewalls of this machine that drop what they do not know.
 //!
-//! A packet must pass every chain, so containers would be cut off. In the chain of `iptables`
-//! everybody puts rules for what they forward, and so do we: Docker makes it drop everything else.
+//! A packet must pass every chain, so containers would be cut off. The agent adds rules to the
+//! chains that programs manage: `iptables`' FORWARD, which Docker sets to drop, and firewalld's.
 //! A chain that an operator wrote is the operator's, who is told what it lacks.
 
 use nix::errno::Errno;
 
-use super::attributes::{Attributes, find, text};
+use super::attributes::{Attributes, each, find, text};
 use super::netlink::{CREATE, Message, Socket};
 use super::nft::{
     Expression::{self, *},
@@ -15,40 +15,74 @@ use super::nft::{
     Verb, message_about, steps_of, table, transaction,
 };
 use super::numbers::*;
+use super::{firewalld, guard};
 use crate::names::{EVERY, Names};
 
 /// The length of `struct nfgenmsg`, before the attributes.
 const HEADER: usize = 4;
+/// The family of tables that see IPv4 and IPv6.
+const INET: u8 = 1;
+/// As a chain's policy and as a rule's verdict.
+const DROP: &[u8] = &[0; 4];
+const FIREWALLD: &str = "firewalld";
 
-/// A chain that is asked about forwarded packets.
+/// A chain that filters forwarded IPv4 packets, or firewalld's for packets to the host. The latter
+/// would keep containers from the agent and its DNS proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Chain {
     family: u8,
     table: String,
     name: String,
-    /// Unless a rule says otherwise.
-    drops: bool,
+    is_input: bool,
+    drops_by_policy: bool,
 }
 
 impl Chain {
     /// Reads one entry of the kernel's list, if it is such a chain.
     fn read(entry: &[u8]) -> Option<Self> {
+        const INPUT: [u8; 4] = [0, 0, 0, 1];
         const FORWARD: [u8; 4] = [0, 0, 0, 2];
-        const DROP: [u8; 4] = [0; 4];
         let attributes = entry.get(HEADER..)?;
         let word = |kind| Some(text(find(attributes, kind)?)?.to_owned());
-        let is_asked = find(find(attributes, CHAIN_HOOK)?, HOOK_HOOKNUM)? == FORWARD
-            && word(CHAIN_TYPE)? == "filter";
-        is_asked.then_some(Self {
-            drops: find(attributes, CHAIN_POLICY)? == DROP,
+        let hook = find(find(attributes, CHAIN_HOOK)?, HOOK_HOOKNUM)?;
+        let chain = Self {
             family: *entry.first()?,
             table: word(TABLE_NAME)?,
             name: word(CHAIN_NAME)?,
-        })
+            is_input: hook == INPUT,
+            drops_by_policy: find(attributes, CHAIN_POLICY)? == DROP,
+        };
+        let is_asked = matches!(chain.family, IPV4 | INET)
+            && word(CHAIN_TYPE)? == "filter"
+            && chain.table != guard::TABLE
+            // Drops everything for the moment of a reload.
+            && chain.table != "firewalld_policy_drop"
+            && (hook == FORWARD || chain.is_input && chain.is_firewalld());
+        is_asked.then_some(chain)
     }
 
-    fn is_iptables(&self) -> bool {
-        self.family == IPV4 && self.table == "filter" && self.name == "FORWARD"
+    fn is_firewalld(&self) -> bool {
+        self.table == FIREWALLD && matches!(&*self.name, "filter_FORWARD" | "filter_INPUT")
+    }
+
+    /// Whether the agent adds its rules here.
+    fn is_managed(&self) -> bool {
+        let is_iptables = self.family == IPV4 && self.table == "filter" && self.name == "FORWARD";
+        is_iptables || self.is_firewalld()
+    }
+
+    /// Whether it stops the packets that none of its `rules` accepts.
+    fn drops(&self, rules: &[Vec<u8>]) -> bool {
+        self.drops_by_policy || rules.iter().any(|rule| drops_all(rule) == Some(true))
+    }
+
+    fn rules(&self, socket: &mut Socket) -> Result<Vec<Vec<u8>>, Errno> {
+        socket.list_all(message_about(
+            self.family,
+            Verb::GetRules,
+            &self.address(),
+            0,
+        ))
     }
 
     /// What an operator may type.
@@ -66,15 +100,42 @@ impl Chain {
     }
 }
 
+/// Whether a rule drops or rejects without a condition.
+fn drops_all(rule: &[u8]) -> Option<bool> {
+    for (_, step) in each(find(rule.get(HEADER..)?, RULE_EXPRESSIONS)?) {
+        let data = find(step, EXPR_DATA).unwrap_or_default();
+        return Some(match text(find(step, EXPR_NAME)?)? {
+            "counter" | "log" => continue,
+            "reject" => true,
+            "target" => text(find(data, TARGET_NAME)?)? == "REJECT",
+            "immediate" => {
+                let verdict = find(find(data, IMMEDIATE_DATA)?, DATA_VERDICT)?;
+                find(verdict, VERDICT_CODE)? == DROP
+            }
+            _ => false,
+        });
+    }
+    None
+}
+
 /// Lets containers through, and returns what the operator should know.
 pub(super) fn open(socket: &mut Socket, names: &Names) -> Result<Vec<String>, Errno> {
     let mut advice = Vec::new();
-    for chain in chains(socket)?.into_iter().filter(|chain| chain.drops) {
-        if !chain.is_iptables() {
+    for chain in chains(socket)? {
+        let rules = chain.rules(socket)?;
+        if !chain.drops(&rules) || !ours(&rules, names).is_empty() {
+            continue;
+        }
+        if !chain.is_managed() {
             advice.push(chain.advice());
-        } else if ours(socket, &chain, names)?.is_empty() {
-            let rules = [Field::LinkIn, Field::LinkOut].map(|link| pass(&chain, names, link));
-            socket.request(&transaction(rules))?;
+        } else if chain.is_firewalld() && is_firewalld_locked(socket)? {
+            if !is_in_a_zone(socket, names)? {
+                advice.extend(firewalld::trust(names).err());
+            }
+        } else {
+            let outgoing = (!chain.is_input).then_some(Field::LinkOut);
+            let links = [Field::LinkIn].into_iter().chain(outgoing);
+            socket.request(&transaction(links.map(|link| pass(&chain, names, link))))?;
         }
     }
     Ok(advice)
@@ -83,24 +144,54 @@ pub(super) fn open(socket: &mut Socket, names: &Names) -> Result<Vec<String>, Er
 /// The chains that drop forwarded packets by default and that the agent does not change, each with
 /// the fix. `None` if the firewall cannot be read, which takes root. Blocks.
 pub fn firewall_advice() -> Option<Vec<String>> {
-    let chains = chains(&mut Socket::netfilter().ok()?).ok()?;
-    let dropping = chains
-        .iter()
-        .filter(|chain| chain.drops && !chain.is_iptables());
-    Some(dropping.map(Chain::advice).collect())
+    let socket = &mut Socket::netfilter().ok()?;
+    let mut advice = Vec::new();
+    for chain in chains(socket).ok()? {
+        if !chain.is_managed() && chain.drops(&chain.rules(socket).ok()?) {
+            advice.push(chain.advice());
+        }
+    }
+    Some(advice)
 }
 
 /// Takes back what [`open`] did.
 pub(super) fn close(socket: &mut Socket, names: &Names) -> Result<(), Errno> {
-    for chain in chains(socket)?.into_iter().filter(Chain::is_iptables) {
-        let rules = ours(socket, &chain, names)?;
+    for chain in chains(socket)?.into_iter().filter(Chain::is_managed) {
+        let rules = ours(&chain.rules(socket)?, names);
+        if rules.is_empty() {
+            continue;
+        }
         let delete = rules.iter().map(|rule| {
             let rule = chain.address().bytes(RULE_HANDLE, rule);
             message_about(chain.family, Verb::DeleteRule, &rule, 0)
         });
         socket.request(&transaction(delete))?;
     }
+    if is_firewalld_locked(socket)? && is_in_a_zone(socket, names)? {
+        firewalld::distrust(names);
+    }
     Ok(())
+}
+
+/// Whether firewalld's table exists and accepts changes only from firewalld.
+fn is_firewalld_locked(socket: &mut Socket) -> Result<bool, Errno> {
+    const OWNER: u32 = 2;
+    let question = message_about(INET, Verb::GetTable, &Attributes::default(), 0);
+    let is_locked = |entry: &Vec<u8>| {
+        let attributes = entry.get(HEADER..)?;
+        let flags = u32::from_be_bytes(*find(attributes, TABLE_FLAGS)?.first_chunk()?);
+        Some(text(find(attributes, TABLE_NAME)?)? == FIREWALLD && flags & OWNER != 0)
+    };
+    let tables = socket.list_all(question)?;
+    Ok(tables.iter().any(|table| is_locked(table) == Some(true)))
+}
+
+/// Whether a rule of firewalld names the agent's links. Cheaper than asking `firewall-cmd`.
+fn is_in_a_zone(socket: &mut Socket, names: &Names) -> Result<bool, Errno> {
+    let rules = socket.list_all(message_about(INET, Verb::GetRules, &table(FIREWALLD), 0))?;
+    let links = names.links();
+    let mut parts = rules.iter().flat_map(|rule| rule.windows(links.len()));
+    Ok(parts.any(|part| part == links.as_bytes()))
 }
 
 fn chains(socket: &mut Socket) -> Result<Vec<Chain>, Errno> {
@@ -114,19 +205,14 @@ fn chains(socket: &mut Socket) -> Result<Vec<Chain>, Errno> {
 }
 
 /// The handles of our rules in somebody else's chain.
-fn ours(socket: &mut Socket, chain: &Chain, names: &Names) -> Result<Vec<Vec<u8>>, Errno> {
-    let question = message_about(chain.family, Verb::GetRules, &chain.address(), 0);
+fn ours(rules: &[Vec<u8>], names: &Names) -> Vec<Vec<u8>> {
     let comment = comment(names);
     let handle = |rule: &Vec<u8>| {
         let attributes = rule.get(HEADER..)?;
         let is_ours = find(attributes, RULE_USERDATA)? == comment;
         Some(find(attributes, RULE_HANDLE)?.to_vec()).filter(|_| is_ours)
     };
-    Ok(socket
-        .list_all(question)?
-        .iter()
-        .filter_map(handle)
-        .collect())
+    rules.iter().filter_map(handle).collect()
 }
 
 /// A rule in front of the others.

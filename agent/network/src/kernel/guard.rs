@@ -24,7 +24,7 @@ use super::nft::{
 use super::numbers::*;
 use crate::names::EVERY;
 
-const TABLE: &str = "allot-forward";
+pub(super) const TABLE: &str = "allot-forward";
 const CHAIN: &str = "forward";
 const PLUGGED: &str = "plugged";
 

@@ -37,7 +37,8 @@ pub(super) fn connect(
     outside: &mut Socket,
     machine: BorrowedFd<'_>,
 ) -> Result<(), Errno> {
-    inside.request(&[loopback_up(), pair(link, machine)])?;
+    let mtu = super::uplink::mtu(outside)?;
+    inside.request(&[loopback_up(), pair(link, mtu, machine)])?;
     let far = outside.number_of(&link.name)?;
     outside.request(&[
         set_up(&link.name),
@@ -79,12 +80,13 @@ fn is_up(answers: &[Vec<u8>]) -> bool {
 }
 
 /// The container's end is up at once; the other one can only follow.
-fn pair(link: &Link, machine: BorrowedFd<'_>) -> Message {
-    let peer = named(&link.name)
+fn pair(link: &Link, mtu: u32, machine: BorrowedFd<'_>) -> Message {
+    let end = |name| named(name).bytes(rt::IFLA_MTU, &mtu.to_ne_bytes());
+    let peer = end(&link.name)
         .bytes(rt::IFLA_ADDRESS, &hardware(link.gateway))
         .bytes(rt::IFLA_NET_NS_FD, &machine.as_raw_fd().to_ne_bytes());
     let data = Attributes::default().bytes(rt::VETH_INFO_PEER, &rt::link(0, &peer));
-    let near = named(INSIDE).bytes(rt::IFLA_ADDRESS, &hardware(link.address));
+    let near = end(INSIDE).bytes(rt::IFLA_ADDRESS, &hardware(link.address));
     new_link(near, &of_kind("veth").nest(rt::IFLA_INFO_DATA, &data))
 }
 

@@ -1,11 +1,12 @@
 //! What the kernel is told: namespaces, links, routes and rules.
 //!
 //! Most of it blocks. The agent's own links and rules are named by [`Names`]. Besides them only two
-//! things are changed: the machine's permission to forward packets with its [`Guard`], and the chain of `iptables` if
-//! that drops them.
+//! things are changed: the machine's permission to forward packets with its [`Guard`], and the chains
+//! of `iptables` and firewalld if they drop them.
 
 mod attributes;
 mod connections;
+mod firewalld;
 mod firewalls;
 mod guard;
 mod links;
@@ -15,6 +16,7 @@ mod nft;
 mod numbers;
 mod rtnetlink;
 mod rules;
+mod uplink;
 mod watch;
 
 use std::net::Ipv4Addr;

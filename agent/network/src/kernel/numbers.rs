@@ -5,6 +5,7 @@
 pub(super) const LIST_ELEM: u16 = 1;
 
 pub(super) const TABLE_NAME: u16 = 1;
+pub(super) const TABLE_FLAGS: u16 = 2;
 
 pub(super) const CHAIN_NAME: u16 = 3;
 pub(super) const CHAIN_HOOK: u16 = 4;
@@ -36,6 +37,7 @@ pub(super) const VERDICT_CODE: u16 = 1;
 
 pub(super) const EXPR_NAME: u16 = 1;
 pub(super) const EXPR_DATA: u16 = 2;
+pub(super) const TARGET_NAME: u16 = 1;
 pub(super) const IMMEDIATE_DREG: u16 = 1;
 pub(super) const IMMEDIATE_DATA: u16 = 2;
 pub(super) const BITWISE_SREG: u16 = 1;

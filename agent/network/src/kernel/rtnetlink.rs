@@ -18,16 +18,20 @@ pub(super) const RTA_DST: u16 = 1;
 pub(super) const RTA_OIF: u16 = 4;
 pub(super) const RTA_GATEWAY: u16 = 5;
 pub(super) const RTA_PREFSRC: u16 = 7;
+pub(super) const RTA_METRICS: u16 = 8;
+pub(super) const RTA_MULTIPATH: u16 = 9;
+pub(super) const RTAX_MTU: u16 = 2;
 pub(super) const RT_SCOPE_UNIVERSE: u8 = 0;
 pub(super) const RT_SCOPE_LINK: u8 = 253;
 const RT_TABLE_MAIN: u8 = 254;
 const RTPROT_STATIC: u8 = 4;
-const RTN_UNICAST: u8 = 1;
+pub(super) const RTN_UNICAST: u8 = 1;
 
 // linux/if.h, linux/if_link.h, linux/veth.h
 pub(super) const IFF_UP: u32 = 1;
 pub(super) const IFLA_ADDRESS: u16 = 1;
 pub(super) const IFLA_IFNAME: u16 = 3;
+pub(super) const IFLA_MTU: u16 = 4;
 pub(super) const IFLA_OPERSTATE: u16 = 16;
 pub(super) const IFLA_LINKINFO: u16 = 18;
 pub(super) const IFLA_GROUP: u16 = 27;
@@ -62,6 +66,12 @@ pub(super) fn message(kind: u16, flags: u16, payload: Vec<u8>) -> Message {
 pub(super) fn link(set: u32, attributes: &Attributes) -> Vec<u8> {
     let set = set.to_ne_bytes();
     [&[0; 8][..], &set, &set, attributes.as_bytes()].concat()
+}
+
+/// Asks for the link with this index.
+pub(super) fn link_at(index: u32) -> Message {
+    let header = [[0; 4], index.to_ne_bytes(), [0; 4], [0; 4]];
+    message(RTM_GETLINK, 0, header.concat())
 }
 
 /// `struct ifaddrmsg`

@@ -3,7 +3,8 @@
 //! It is made whole from the agent's books, and one container's ports come and go in it. Both are
 //! transactions: no packet ever meets half of a change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use super::netlink::Message;
 use super::nft::{
@@ -18,6 +19,21 @@ use crate::subnet::Subnet;
 const PORTS: &str = "ports";
 const ITSELF: &str = "itself";
 
+/// The map of the ports that are published on one address.
+const fn bound_ports(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Tcp => "bound_tcp",
+        Protocol::Udp => "bound_udp",
+    }
+}
+
+const fn number(protocol: Protocol) -> u8 {
+    match protocol {
+        Protocol::Tcp => 6,
+        Protocol::Udp => 17,
+    }
+}
+
 /// One message about elements carries less than 64 KiB of them.
 const ELEMENTS_MAX: usize = 500;
 
@@ -25,13 +41,16 @@ const ELEMENTS_MAX: usize = 500;
 ///
 /// ```text
 /// map ports { type inet_proto . inet_service : ipv4_addr . inet_service; }
+/// map bound_tcp { type ipv4_addr . inet_service : ipv4_addr . inet_service; }
 /// set itself { type ipv4_addr . ipv4_addr; }
 /// chain prerouting { type nat hook prerouting priority dstnat;
 ///     fib daddr type local dnat ip to meta l4proto . th dport map @ports
+///     dnat ip to ip daddr . tcp dport map @bound_tcp
 /// }
 /// chain output { type nat hook output priority dstnat;
 ///     ip daddr 127.0.0.0/8 return
 ///     fib daddr type local dnat ip to meta l4proto . th dport map @ports
+///     dnat ip to ip daddr . tcp dport map @bound_tcp
 /// }
 /// chain postrouting { type nat hook postrouting priority srcnat;
 ///     ip saddr . ip daddr @itself snat to 10.213.7.1
@@ -41,6 +60,8 @@ const ELEMENTS_MAX: usize = 500;
 ///     oifname "allot1b2c3d-*" iifname != "allot*" ct state new ct status ! dnat drop
 /// }
 /// ```
+///
+/// `bound_udp` and its rules mirror `bound_tcp`.
 pub(super) fn whole(names: &Names, subnet: Subnet, published: &[Published]) -> Vec<Message> {
     let name = names.agent();
     let table = || table(name);
@@ -58,9 +79,16 @@ pub(super) fn whole(names: &Names, subnet: Subnet, published: &[Published]) -> V
         ),
         set(name, ITSELF, 2, [Type::Address, Type::Address], None),
     ];
+    let mut redirects = vec![redirect()];
+    for (id, protocol) in [(3, Protocol::Tcp), (4, Protocol::Udp)] {
+        let socket = [Type::Address, Type::Port];
+        messages.push(set(name, bound_ports(protocol), id, socket, Some(socket)));
+        redirects.push(redirect_bound(protocol));
+    }
+    let output = [vec![keep_loopback()], redirects.clone()].concat();
     let chains = [
-        ("prerouting", "nat", 0, -100, vec![redirect()]),
-        ("output", "nat", 3, -100, vec![keep_loopback(), redirect()]),
+        ("prerouting", "nat", 0, -100, redirects),
+        ("output", "nat", 3, -100, output),
         (
             "postrouting",
             "nat",
@@ -102,15 +130,19 @@ pub(super) fn withdraw(names: &Names, published: &[Published]) -> Vec<Message> {
 }
 
 fn change(verb: Verb, table: &str, published: &[Published]) -> Vec<Message> {
-    let ports = published.iter().map(|one| {
-        let protocol = match one.port.protocol {
-            Protocol::Tcp => 6,
-            Protocol::Udp => 17,
+    let mut maps: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for one in published {
+        let protocol = one.port.protocol;
+        let (map, first) = match one.port.host_ip {
+            None => (PORTS, [number(protocol), 0, 0, 0]),
+            Some(IpAddr::V4(ip)) if !ip.is_loopback() => (bound_ports(protocol), ip.octets()),
+            // The agent's proxy serves these.
+            Some(_) => continue,
         };
-        let key = [[protocol, 0, 0, 0], port(one.port.host_port)];
+        let key = [first, port(one.port.host_port)];
         let value = [one.address.octets(), port(one.port.container_port)];
-        (key, Some(value))
-    });
+        maps.entry(map).or_default().push((key, Some(value)));
+    }
     let addresses: BTreeSet<_> = published.iter().map(|one| one.address.octets()).collect();
     let itself = addresses
         .into_iter()
@@ -120,9 +152,9 @@ fn change(verb: Verb, table: &str, published: &[Published]) -> Vec<Message> {
         let messages = parts.map(|part| elements(verb, table, name, part));
         messages.collect::<Vec<_>>()
     };
-    let mut messages = some(PORTS, ports.collect());
-    messages.extend(some(ITSELF, itself.collect()));
-    messages
+    maps.insert(ITSELF, itself.collect());
+    let messages = maps.into_iter().flat_map(|(name, all)| some(name, all));
+    messages.collect()
 }
 
 /// What comes to a published port of this machine goes to its container.
@@ -134,6 +166,18 @@ fn redirect() -> Vec<Expression> {
         Load(Field::TransportProtocol, First),
         Load(Field::DestinationPort, Second),
         LookUp(PORTS),
+        Redirect,
+    ]
+}
+
+/// The same for ports that are published on one address.
+fn redirect_bound(protocol: Protocol) -> Vec<Expression> {
+    vec![
+        Load(Field::TransportProtocol, First),
+        Begins(vec![number(protocol)]),
+        Load(Field::Destination(4), First),
+        Load(Field::DestinationPort, Second),
+        LookUp(bound_ports(protocol)),
         Redirect,
     ]
 }

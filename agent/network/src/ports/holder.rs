@@ -71,6 +71,7 @@ mod tests {
             host_port: 8080,
             container_port: 80,
             protocol: Protocol::Tcp,
+            host_ip: None,
         };
         assert_eq!(sockets(table, port), [41]);
         assert_eq!(sockets("nonsense\n: :\n", port), [0; 0]);

@@ -60,7 +60,7 @@ impl Drop for Served {
 }
 
 impl Bound {
-    /// Takes a port on all addresses of this machine.
+    /// Takes a port of this machine.
     ///
     /// # Errors
     /// A sentence that says who has it.
@@ -99,11 +99,15 @@ impl Bound {
     }
 }
 
-/// A socket on a port of all addresses of this machine, which nobody serves yet.
+/// A socket on a port of this machine, which nobody serves yet.
 ///
 /// # Errors
 /// A sentence that says who has it.
 pub(crate) fn take(port: PortMapping) -> Result<OwnedFd, String> {
+    if let Some(ip) = port.host_ip {
+        let socket = open(SocketAddr::new(ip, port.host_port), port.protocol);
+        return socket.map_err(|error| refusal(port, error));
+    }
     let v6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port.host_port));
     let socket = match open(v6, port.protocol) {
         // This machine knows IPv4 alone.
@@ -122,6 +126,10 @@ fn refusal(port: PortMapping, error: Errno) -> String {
             "port {port} of this machine is taken by {}; stop it, or keep the port out of what the \
              agent offers",
             holder::name(port)
+        ),
+        Errno::EADDRNOTAVAIL if port.host_ip.is_some() => format!(
+            "cannot publish {port}: this machine does not have that address; use one that it has, \
+             or constrain the task to the agent that has it"
         ),
         Errno::EMFILE => format!(
             "the agent has too many files open to take port {port}; raise its limit (ulimit -n)"

@@ -249,6 +249,7 @@ pub(crate) fn request(container: &str, network: Network, ports: &[(u16, u16)]) -
             host_port,
             container_port,
             protocol,
+            host_ip: None,
         })
     };
     Request {

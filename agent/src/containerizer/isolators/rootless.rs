@@ -149,6 +149,7 @@ impl Rootless {
 
 fn mapping(port: &Port) -> Option<PortMapping> {
     Some(PortMapping {
+        host_ip: port.host_ip.as_deref().map(str::parse).transpose().ok()?,
         host_port: port.host.try_into().ok()?,
         container_port: port.container.try_into().ok()?,
         protocol: if port.udp {

@@ -238,7 +238,7 @@ pub(in super::super) struct Rootless {
 }
 
 /// A published port.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub(in super::super) struct Port {
     #[prost(uint32, tag = "1")]
     pub(in super::super) host: u32,
@@ -246,6 +246,9 @@ pub(in super::super) struct Port {
     pub(in super::super) container: u32,
     #[prost(bool, tag = "3")]
     pub(in super::super) udp: bool,
+    /// The only address of the machine that has the port.
+    #[prost(string, optional, tag = "4")]
+    pub(in super::super) host_ip: Option<String>,
 }
 
 /// The root file system of a container with an image.

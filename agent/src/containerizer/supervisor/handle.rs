@@ -98,7 +98,7 @@ pub(crate) enum Reached {
     Here,
     At(IpAddr),
     /// The same by another port.
-    By(u16),
+    By(allotment_network::PortMapping),
 }
 
 /// A running containerizer.

@@ -92,11 +92,11 @@ impl Apart {
     }
 
     /// The port of this machine that leads to one of the container's.
-    pub(super) fn published(&self, port: u16) -> Option<u16> {
+    pub(super) fn published(&self, port: u16) -> Option<PortMapping> {
         let leads = |mapping: &&PortMapping| {
             mapping.protocol == Protocol::Tcp && mapping.container_port == port
         };
-        self.ports.iter().find(leads).map(|found| found.host_port)
+        self.ports.iter().find(leads).copied()
     }
 }
 
@@ -114,6 +114,7 @@ pub(super) fn to_wire(user: &User, apart: Option<&Apart>) -> messages::Rootless 
                 host: port.host_port.into(),
                 container: port.container_port.into(),
                 udp: port.protocol == Protocol::Udp,
+                host_ip: port.host_ip.map(|ip| ip.to_string()),
             })
             .collect(),
         way_out: apart.and_then(|apart| apart.way_out.clone()),
@@ -147,6 +148,7 @@ mod tests {
             host_port,
             container_port,
             protocol,
+            host_ip: None,
         };
         let network = Network {
             own: Some(Kind::Bridge),
@@ -159,7 +161,7 @@ mod tests {
         let apart = Apart::of(&network).unwrap().unwrap();
         assert_eq!(
             (apart.published(80), apart.published(81)),
-            (Some(31001), None)
+            (Some(network.ports[1]), None)
         );
         let folder = tempfile::tempdir().unwrap();
         apart.write(folder.path()).unwrap();
