@@ -29,4 +29,4 @@ pub use edge::{RunError, Running, StartError, cgroup_name, start};
 pub use fetcher::{FetcherSettings, Proxies};
 pub use isolation::{Capabilities, IsolatorSettings};
 pub use offered::{Declared, resources};
-pub use provisioning::ProvisionSettings;
+pub use provisioning::{PluginPlaces, ProvisionSettings};

@@ -26,8 +26,17 @@ pub struct ProvisionSettings {
     pub cni_config_dir: Option<PathBuf>,
     /// Where CNI plugins are (Mesos' `--network_cni_plugins_dir`).
     pub cni_plugin_dirs: Vec<PathBuf>,
-    /// Where the sockets of Docker's volume plugins are; `None`: no external volumes.
-    pub volume_plugins_dir: Option<PathBuf>,
+    /// Where Docker's volume plugins are.
+    pub volume_plugins: PluginPlaces,
+}
+
+/// Where to look for Docker's volume plugins.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PluginPlaces {
+    /// Directories with sockets, `.spec` and `.json` files; empty: no external volumes.
+    pub dirs: Vec<PathBuf>,
+    /// Docker's data root, which holds the mounts of managed plugins.
+    pub docker_root: PathBuf,
 }
 
 impl Default for ProvisionSettings {
@@ -39,7 +48,10 @@ impl Default for ProvisionSettings {
             images_max: 20 << 30,
             network_pool: Subnet::around([10, 213, 0, 0].into(), 16),
             cni_config_dir: None,
-            volume_plugins_dir: None,
+            volume_plugins: PluginPlaces {
+                dirs: Vec::new(),
+                docker_root: "/var/lib/docker".into(),
+            },
             cni_plugin_dirs: ["/opt/cni/bin", "/usr/lib/cni"].map(PathBuf::from).to_vec(),
         }
     }

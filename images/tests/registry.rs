@@ -240,7 +240,7 @@ async fn an_image_is_here_as_its_makers_meant_it() {
         .await
         .unwrap();
     assert_eq!(
-        (other.layers, images.store().used_bytes()),
+        (other.layers.clone(), images.store().used_bytes()),
         (image.layers.clone(), bytes)
     );
     drop(registry);

@@ -43,29 +43,6 @@ impl Resolver {
     }
 }
 
-impl Dns {
-    /// Reads a `resolv.conf`.
-    pub fn parse(text: &str) -> Self {
-        parse(text)
-    }
-
-    /// These settings, with the servers, search domains or options of `base` where they name none.
-    /// As in Docker, the search domain `.` means that there is none.
-    #[must_use]
-    pub fn or(&self, base: &Self) -> Self {
-        fn either<T: Clone>(own: &[T], base: &[T]) -> Vec<T> {
-            if own.is_empty() { base } else { own }.to_vec()
-        }
-        let mut search = either(&self.search, &base.search);
-        search.retain(|domain| domain != ".");
-        Self {
-            servers: either(&self.servers, &base.servers),
-            search,
-            options: either(&self.options, &base.options),
-        }
-    }
-}
-
 /// resolv.conf(5), of which the last `search` or `domain` counts.
 fn parse(text: &str) -> Dns {
     let mut dns = Dns::default();
@@ -116,24 +93,5 @@ mod tests {
         let resolver = Resolver::choose("nameserver fe80::1%eth0\nnameserver 192.0.2.1", "");
         assert_eq!(resolver.dns.servers.len(), 1);
         assert_eq!(resolver.behind, None);
-    }
-
-    #[test]
-    fn a_task_replaces_only_the_settings_that_it_gives() {
-        let base = parse("nameserver 192.0.2.1\nsearch a\noptions edns0");
-        for (own, merged) in [
-            ("search b", "nameserver 192.0.2.1\nsearch b\noptions edns0"),
-            (
-                "options ndots:2",
-                "nameserver 192.0.2.1\nsearch a\noptions ndots:2",
-            ),
-            (
-                "nameserver 192.0.2.9",
-                "nameserver 192.0.2.9\nsearch a\noptions edns0",
-            ),
-            ("search .", "nameserver 192.0.2.1\noptions edns0"),
-        ] {
-            assert_eq!(parse(own).or(&base), parse(merged), "{own}");
-        }
     }
 }

@@ -41,7 +41,8 @@ pub(crate) fn of(environment: &[(String, String)]) -> Result<Vec<External>, Stri
             continue;
         };
         let driver = get("DRIVER").unwrap_or("rexray");
-        if !is_inside(driver) || driver.contains('/') {
+        // Managed plugins have names such as `vieux/sshfs`.
+        if !is_inside(driver) {
             return Err(format!("{driver:?} cannot be the name of a volume plugin"));
         }
         let path = get("CONTAINERPATH").unwrap_or(name);

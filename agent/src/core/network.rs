@@ -72,9 +72,13 @@ impl Network {
             }
         }
         let parameters = container.docker.iter().flat_map(|d| &d.parameters);
-        let publish =
-            parameters.filter(|parameter| parameter.key.trim_start_matches('-') == "publish");
-        let ports = restricted(&ports, publish.map(|parameter| parameter.value.as_str()))?;
+        let publish = parameters.filter(|parameter| {
+            parameter
+                .key
+                .trim_start_matches('-')
+                .eq_ignore_ascii_case("publish")
+        });
+        let ports = restricted(&ports, publish.map(|parameter| parameter.value.trim()))?;
         if own == Some(Kind::None) && !ports.is_empty() {
             return Err("published ports and no network; give it the network bridge".to_owned());
         }

@@ -201,10 +201,14 @@ struct Provisioning {
     /// Look for CNI plugins in these directories [default: /opt/cni/bin,/usr/lib/cni]
     #[arg(long, value_name = "DIR,...", value_delimiter = ',')]
     network_cni_plugins_dir: Vec<PathBuf>,
-    /// Look for Docker volume plugin sockets in this directory, for external volumes [default:
-    /// none]
+    /// Look for Docker volume plugins (sockets, .spec and .json files) in this directory, for
+    /// external volumes (repeatable) [default: none]
     #[arg(long, value_name = "DIR")]
-    volume_plugins_dir: Option<PathBuf>,
+    volume_plugins_dir: Vec<PathBuf>,
+    /// Find the mounts of managed volume plugins below this Docker data root [default:
+    /// /var/lib/docker]
+    #[arg(long, value_name = "DIR", requires = "volume_plugins_dir")]
+    docker_data_root: Option<PathBuf>,
 }
 
 impl Provisioning {
@@ -212,7 +216,11 @@ impl Provisioning {
         self.registries.apply(settings);
         set(&mut settings.images_max, self.images_max);
         set(&mut settings.network_pool, self.network_pool);
-        settings.volume_plugins_dir = self.volume_plugins_dir;
+        settings.volume_plugins.dirs = self.volume_plugins_dir;
+        set(
+            &mut settings.volume_plugins.docker_root,
+            self.docker_data_root,
+        );
         settings.cni_config_dir = self.network_cni_config_dir;
         if !self.network_cni_plugins_dir.is_empty() {
             settings.cni_plugin_dirs = self.network_cni_plugins_dir;

@@ -63,6 +63,8 @@ impl Site {
             &self.cluster.url,
             "--work-dir",
             text(&self.path("agent")),
+            "--docker-data-root",
+            text(&self.path("docker")),
             "--volume-plugins-dir",
             text(&self.path("")),
             "--resources=cpus:8;mem:4096;disk:1000;ports:[31000-31099]",
@@ -230,6 +232,28 @@ fn an_external_volume_is_made_mounted_and_let_go() {
     for part in [r#""Opts":{"size":"5"}"#, ".Mount", ".Unmount"] {
         while !asked.recv_timeout(DEADLINE).unwrap().contains(part) {}
     }
+}
+
+#[test]
+fn a_managed_plugins_volume_is_found_below_dockers_data_root() {
+    let Some(site) = Site::start() else {
+        return;
+    };
+    let home = site.path("docker/plugins/4f2a");
+    std::fs::create_dir_all(home.join("propagated-mount/pg")).unwrap();
+    std::fs::write(home.join("propagated-mount/pg/rows"), "managed rows").unwrap();
+    let config = json!({"plugin": {"Name": "acme/disks:latest", "Config": {
+        "Interface": {"Socket": "disks.sock"}, "PropagatedMount": "/mnt/volumes"}}});
+    std::fs::write(home.join("config.json"), config.to_string()).unwrap();
+    std::fs::create_dir(site.path("4f2a")).unwrap();
+    let _asked = plugin(&site.path("4f2a/disks.sock"), "/mnt/volumes/pg".into());
+    let external =
+        json!({"name": "pg", "provider": "dvdi", "options": {"dvdi/driver": "acme/disks"}});
+    site.add(&json!({
+        "id": "/t/db", "cmd": "cat data/rows; exec sleep 999",
+        "container": {"volumes": [{"containerPath": "data", "mode": "RW", "external": external}]},
+    }));
+    site.logs("/t/db", "managed rows");
 }
 
 #[test]

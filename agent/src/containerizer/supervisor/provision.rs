@@ -106,7 +106,7 @@ impl Provisioner {
         let shared = SharedNetworks::recover(&roots, &live);
         live.extend(shared.names());
         let plugins = VolumePlugins {
-            sockets: settings.volume_plugins_dir.clone(),
+            places: settings.volume_plugins.clone(),
             records: work_dir.join("external"),
         };
         Ok(Self(Arc::new(Inner {

@@ -3,6 +3,8 @@
 //! What a container may have mounted is written down first, so that the next agent lets go of what
 //! ended meanwhile. Volumes are never removed.
 
+mod discovery;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
@@ -13,11 +15,12 @@ use allotment_security::http::{Body, ask};
 use anyhow::Context as _;
 use http_body_util::{BodyExt, Limited};
 use serde_json::{Value, json};
-use tokio::net::UnixStream;
 
 use crate::core::confinement::{Source, Volume};
 use crate::core::{Launch, external};
 use crate::fetcher::Switch;
+use crate::provisioning::PluginPlaces;
+use discovery::Plugin;
 
 /// Attaching a disk of a cloud takes up to a minute or so.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -27,8 +30,7 @@ const ANSWER_LEN_MAX: usize = 64 * 1024;
 
 #[derive(Debug)]
 pub(super) struct VolumePlugins {
-    /// Holds `DRIVER.sock` for each; `None`: the operator allows none.
-    pub(super) sockets: Option<PathBuf>,
+    pub(super) places: PluginPlaces,
     /// Holds a file for each container with volumes.
     pub(super) records: PathBuf,
 }
@@ -45,22 +47,18 @@ impl VolumePlugins {
         for volume in external::of(&launch.environment)? {
             let (driver, name) = (&volume.driver, &volume.name);
             let mounted = async {
+                let plugin = Plugin::find(&self.places, driver)?;
                 let by_name = json!({ "Name": name });
-                if self.ask(driver, "Get", &by_name).await.is_err() {
+                if call(&plugin, "Get", &by_name).await.is_err() {
                     let create = json!({ "Name": name, "Opts": volume.options });
-                    self.ask(driver, "Create", &create).await?;
+                    call(&plugin, "Create", &create).await?;
                 }
                 asked.push((driver.clone(), name.clone()));
                 super::permissions::make_private(&self.records)?;
                 fs::write(self.records.join(container), serde_json::to_vec(&asked)?)?;
                 let mount = json!({ "Name": name, "ID": container });
-                let answer = self.ask(driver, "Mount", &mount).await?;
-                let place = answer["Mountpoint"]
-                    .as_str()
-                    .filter(|path| path.starts_with('/'));
-                place
-                    .map(str::to_owned)
-                    .context("the plugin names no folder")
+                let answer = call(&plugin, "Mount", &mount).await?;
+                plugin.on_host(answer["Mountpoint"].as_str().unwrap_or_default())
             };
             let place = mounted.await.map_err(|error| {
                 format!("the external volume {name:?} of {driver} cannot be had: {error:#}")
@@ -91,7 +89,9 @@ impl VolumePlugins {
         let mut is_open = false;
         for (driver, name) in volumes {
             let unmount = json!({ "Name": name, "ID": container });
-            if let Err(error) = self.ask(&driver, "Unmount", &unmount).await {
+            let unmounted =
+                async { call(&Plugin::find(&self.places, &driver)?, "Unmount", &unmount).await };
+            if let Err(error) = unmounted.await {
                 is_open |= !error.is::<Refused>();
                 tracing::warn!(driver, name, %error, "an external volume may still be mounted");
             }
@@ -107,34 +107,27 @@ impl VolumePlugins {
         let names = files.filter_map(|file| file.file_name().into_string().ok());
         names.filter(|name| !live.contains(name)).collect()
     }
+}
 
-    async fn ask(&self, driver: &str, what: &str, body: &Value) -> anyhow::Result<Value> {
-        let folder = self
-            .sockets
-            .as_ref()
-            .context("this agent asks no plugins; start it with --volume-plugins-dir")?;
-        let socket = folder.join(format!("{driver}.sock"));
-        let asked = async {
-            let stream = UnixStream::connect(&socket).await;
-            let stream =
-                stream.with_context(|| format!("no plugin listens at {}", socket.display()))?;
-            let request = http::Request::post(format!("/VolumeDriver.{what}"))
-                .header(http::header::HOST, "plugin")
-                .header(http::header::CONTENT_TYPE, "application/json")
-                .body(Body::from(body.to_string()))?;
-            let (head, body) = ask(Box::pin(stream), request).await?.into_parts();
-            let body = Limited::new(body, ANSWER_LEN_MAX).collect().await;
-            let body = body.map_err(|error| anyhow::anyhow!(error))?.to_bytes();
-            let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
-            match answer["Err"].as_str() {
-                Some(said) if !said.is_empty() => Err(Refused(said.to_owned()).into()),
-                _ if !head.status.is_success() => Err(Refused(head.status.to_string()).into()),
-                _ => Ok(answer),
-            }
-        };
-        let answered = tokio::time::timeout(ANSWER_TIMEOUT, asked).await;
-        answered.context("the plugin does not answer")?
-    }
+async fn call(plugin: &Plugin, what: &str, body: &Value) -> anyhow::Result<Value> {
+    let asked = async {
+        let stream = plugin.connect().await?;
+        let request = http::Request::post(format!("/VolumeDriver.{what}"))
+            .header(http::header::HOST, "plugin")
+            .header(http::header::CONTENT_TYPE, "application/json")
+            .body(Body::from(body.to_string()))?;
+        let (head, body) = ask(stream, request).await?.into_parts();
+        let body = Limited::new(body, ANSWER_LEN_MAX).collect().await;
+        let body = body.map_err(|error| anyhow::anyhow!(error))?.to_bytes();
+        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
+        match answer["Err"].as_str() {
+            Some(said) if !said.is_empty() => Err(Refused(said.to_owned()).into()),
+            _ if !head.status.is_success() => Err(Refused(head.status.to_string()).into()),
+            _ => Ok(answer),
+        }
+    };
+    let answered = tokio::time::timeout(ANSWER_TIMEOUT, asked).await;
+    answered.context("the plugin does not answer")?
 }
 
 /// Whether a volume is as a plugin creates it: empty, and owned by root.

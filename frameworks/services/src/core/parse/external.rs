@@ -121,7 +121,7 @@ pub(super) fn check(container: &Container, p: &mut Problems) {
         if external
             .options
             .get(DRIVER)
-            .is_none_or(|name| name.is_empty() || name.contains('/'))
+            .is_none_or(|name| name.split('/').any(|part| matches!(part, "" | "." | "..")))
         {
             p.rule(
                 format!("{at}/options"),
