@@ -105,7 +105,12 @@ async fn what_the_operator_has_not_opened_is_refused_links_included() {
         ("link", shared.path().join("etc"), "in", "leads out"),
         ("over", shared.path().to_owned(), "/proc/sys", "kernel"),
         ("root", shared.path().to_owned(), "/", "volume at"),
-        ("none", shared.path().join("none"), "in", "No such file"),
+        (
+            "up",
+            shared.path().join("../../etc"),
+            "in",
+            "--host-path-volumes",
+        ),
         (
             "nowhere",
             shared.path().to_owned(),
@@ -249,7 +254,6 @@ async fn volumes_at_hostile_paths_are_refused_with_the_path() {
             sandbox("/etc", "data"),
             sandbox("kept", ""),
             sandbox("a\0b", "data"),
-            host(Path::new("/../etc"), "data", Access::Ro),
             host(Path::new("etc"), "data", Access::Ro),
         ];
         let tasks = volumes.into_iter().enumerate();

@@ -420,7 +420,7 @@ fn source(volume: &mesos::Volume, standing: Standing) -> Result<Source, String> 
         return Err("a volume from an image; run the task from it, or name a folder".to_owned());
     }
     let host = |path: &str| {
-        let path = absolute(path).map_err(|why| format!("a host path, but {why}"));
+        let path = absolute(path).map_err(|why| format!("a host path, but {why}; give one"));
         path.map(Source::Host)
     };
     let sandbox = |path: &str| {
