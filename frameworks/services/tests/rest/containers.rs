@@ -1,7 +1,7 @@
 //! Apps in containers on their way through the process: secrets and digests come from outside, and
 //! addresses from the agent.
 
-use allotment_images::registry::Body;
+use allotment_images::web::Body;
 use allotment_images::{Registries, Tags, Web};
 use http_body_util::{BodyExt, Full};
 use serde_json::json;
