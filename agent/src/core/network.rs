@@ -1,8 +1,8 @@
 //! What a task says of its network.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
+use allotment_images::run_options::Publish;
 use allotment_network::{Dns, Network as Kind, PortMapping, Protocol};
 use allotment_proto::mesos;
 use allotment_proto::mesos::container_info::docker_info;
@@ -71,14 +71,7 @@ impl Network {
                 }
             }
         }
-        let parameters = container.docker.iter().flat_map(|d| &d.parameters);
-        let publish = parameters.filter(|parameter| {
-            parameter
-                .key
-                .trim_start_matches('-')
-                .eq_ignore_ascii_case("publish")
-        });
-        let ports = restricted(&ports, publish.map(|parameter| parameter.value.trim()))?;
+        let ports = restricted(&ports, &options.publish)?;
         if own == Some(Kind::None) && !ports.is_empty() {
             return Err("published ports and no network; give it the network bridge".to_owned());
         }
@@ -165,68 +158,21 @@ fn port(host: u32, inside: u32, protocol: Option<&str>) -> Result<PortMapping, S
     })
 }
 
-/// The value of Docker's parameter `publish`.
-struct Publish {
-    host_ip: Option<IpAddr>,
-    host_port: Option<u16>,
-    container_port: u16,
-    protocol: Protocol,
-}
-
-impl Publish {
-    /// Reads `[[HOSTIP:][HOSTPORT]:]CONTAINERPORT[/PROTOCOL]`.
-    fn parse(text: &str) -> Option<Self> {
-        let (text, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-        let mut parts = text.rsplitn(3, ':');
-        let container_port = parts.next()?.parse().ok()?;
-        let host_port = match parts.next() {
-            None | Some("" | "0") => None,
-            Some(port) => Some(port.parse().ok()?),
-        };
-        let host_ip: Option<IpAddr> = match parts.next() {
-            None | Some("") => None,
-            Some(ip) => Some(ip.trim_matches(['[', ']']).parse().ok()?),
-        };
-        Some(Self {
-            host_ip: host_ip
-                .map(|ip| ip.to_canonical())
-                .filter(|ip| !ip.is_unspecified()),
-            host_port,
-            container_port,
-            protocol: match &*protocol.to_ascii_lowercase() {
-                "tcp" => Protocol::Tcp,
-                "udp" => Protocol::Udp,
-                _ => return None,
-            },
-        })
-    }
-
-    fn matches(&self, port: &PortMapping) -> bool {
-        (self.container_port, self.protocol) == (port.container_port, port.protocol)
-            && self.host_port.is_none_or(|host| host == port.host_port)
-    }
+fn matches(publish: &Publish, port: &PortMapping) -> bool {
+    let is_udp = port.protocol == Protocol::Udp;
+    publish.names((port.host_port, port.container_port), is_udp)
 }
 
 /// `ports`, each restricted to the host addresses that the `publish` parameters give it.
 /// Parameters that name a mapping's host port take precedence over those that name none.
-fn restricted<'a>(
-    ports: &[PortMapping],
-    parameters: impl Iterator<Item = &'a str>,
-) -> Result<Vec<PortMapping>, String> {
-    let read = |text: &str| match Publish::parse(text) {
-        Some(publish) if ports.iter().any(|port| publish.matches(port)) => Ok(publish),
-        Some(_) => Err(format!(
-            "publish={text}, which matches none of its port mappings; declare the mapping on a \
-             network other than host, and leave the host port empty if it is assigned"
-        )),
-        None => Err(format!(
-            "publish={text}, which is invalid; write for example 127.0.0.1:8080:80/tcp"
-        )),
-    };
-    let parameters = parameters.map(read).collect::<Result<Vec<_>, _>>()?;
+fn restricted(ports: &[PortMapping], parameters: &[Publish]) -> Result<Vec<PortMapping>, String> {
+    let is_unmatched = |publish: &&Publish| !ports.iter().any(|port| matches(publish, port));
+    if let Some(publish) = parameters.iter().find(is_unmatched) {
+        return Err(format!("a published port, but {}", publish.unmatched()));
+    }
     let mut all = Vec::new();
     for port in ports {
-        let matching = parameters.iter().filter(|publish| publish.matches(port));
+        let matching = parameters.iter().filter(|publish| matches(publish, port));
         let closest = matching
             .clone()
             .filter_map(|publish| publish.host_port)
@@ -324,7 +270,7 @@ mod tests {
                     key: "publish".to_owned(),
                     value: (*value).to_owned(),
                 }));
-            let ports = Network::of(&container, &Options::default())?.ports;
+            let ports = of(container)?.ports;
             let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();
             Ok::<_, String>(ports.join(" "))
         };

@@ -4,7 +4,7 @@
 use allotment_images::run_options::{RunOptions, VOLUMES_MAX};
 
 use super::super::answer::Problems;
-use super::super::container::{Container, Network, NetworkMode, Parameter};
+use super::super::container::{Container, Network, NetworkMode, Parameter, PortMapping};
 use super::super::json::Fields;
 
 const AT: &str = "/container/docker/parameters";
@@ -154,6 +154,19 @@ pub(super) fn check(container: &Container, network: &Network, p: &mut Problems) 
     }
     if let Err(why) = options.check_sysctls(network.mode != NetworkMode::Host) {
         p.rule(AT, why);
+    }
+    for publish in &options.publish {
+        let is_named = |mapping: &PortMapping| {
+            let names = |host, protocol: &str| {
+                let inside = Some(mapping.container_port).filter(|port| *port != 0);
+                publish.names((host, inside.unwrap_or(host)), protocol.trim() == "udp")
+            };
+            let mut protocols = mapping.protocol.split(',');
+            (mapping.host_port).is_some_and(|host| protocols.any(|protocol| names(host, protocol)))
+        };
+        if network.mode == NetworkMode::Host || !container.port_mappings.iter().flatten().any(is_named) {
+            p.rule(AT, publish.unmatched());
+        }
     }
     let n_volumes = options.volumes.len() + container.volumes.len();
     if n_volumes > VOLUMES_MAX {
