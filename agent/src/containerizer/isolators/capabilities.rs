@@ -71,7 +71,8 @@ impl Capabilities {
             false => 0,
         };
         let default = self.effective | ping | harmless;
-        let effective = asked.unwrap_or(default & bounding.unwrap_or(u64::MAX));
+        let default = default & bounding.unwrap_or(u64::MAX);
+        let effective = asked.unwrap_or(default);
         let added = match wish.map_or(0, |c| c.added_capabilities) {
             Confinement::UNLIMITED => given,
             some => some,

@@ -248,8 +248,18 @@ fn what_cannot_be_had_is_refused_at_its_field() {
         ),
         (
             image(json!({"parameters": [{"key": "publish", "value": "1:1"}]})),
+            "/container/docker/parameters",
+            "port mappings",
+        ),
+        (
+            image(json!({"parameters": [{"key": "ulimit", "value": "nofile=2:1"}]})),
             "/container/docker/parameters(0)/key",
-            "portMappings",
+            "above the hard",
+        ),
+        (
+            image(json!({"parameters": [{"key": "sysctl", "value": "net.core.somaxconn=9"}]})),
+            "/container/docker/parameters",
+            "host's network",
         ),
         (
             image(json!({"pullConfig": {"secret": "login"}})),
