@@ -33,6 +33,30 @@ async fn a_named_volume_is_filled_once_and_belongs_to_one_host_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_volume_belongs_to_the_images_user_under_any_host_user() {
+    if !root() {
+        return;
+    }
+    let image = image().await;
+    let line = "for v in $MESOS_SANDBOX/data /named; do touch $v/x && stat -c %u $v; done";
+    for user in ["root", A] {
+        let mut c = cluster(Mode::Isolated).await;
+        let volume = volume(&c.master, "cpus:64; mem:16384").await;
+        let options = [("user", "db"), ("volume", "named:/named")];
+        let task = |id| {
+            with(
+                &volume,
+                in_image(&image, &options, of(user, shell(id, line))),
+            )
+        };
+        assert_eq!(output(&mut c, task("new")).await, "999\n999\n", "{user}");
+        fs::remove_dir_all(c.work_dir().join("named-volumes")).unwrap();
+        assert_eq!(output(&mut c, task("again")).await, "999\n999\n", "{user}");
+        c.agent.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_missing_host_path_is_created_as_the_host_user() {
     if !root() {
         return;

@@ -32,9 +32,14 @@ fn try_if_empty(volume: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
         return Ok(());
     };
     // Containers that start together wait for the copy. Tasks may lock the volume itself.
-    let above = fs::openat(volume, c"..", DIRECTORY, Mode::empty())?;
-    fs::flock(&above, FlockOperation::LockExclusive)?;
-    let volume = fs::openat(volume, c".", DIRECTORY, Mode::empty())?;
+    let above = fs::openat(volume, c"..", DIRECTORY, Mode::empty());
+    let _lock =
+        above.and_then(|above| fs::flock(&above, FlockOperation::LockExclusive).map(|()| above));
+    let volume = match fs::openat(volume, c".", DIRECTORY, Mode::empty()) {
+        // A network file system that squashes root.
+        Err(rustix::io::Errno::ACCESS) => return Ok(()),
+        other => other?,
+    };
     for entry in Dir::read_from(&volume)? {
         if ![c".", c"..", c"lost+found"].contains(&entry?.file_name()) {
             return Ok(());
@@ -107,7 +112,7 @@ impl Level {
             return Self::new(from, to, found).map(Some);
         }
         let create = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let mut to = File::from(fs::openat(&self.to, name, create, Mode::RUSR)?);
+        let mut to = File::from(fs::openat(&self.to, name, create, Mode::RUSR | Mode::WUSR)?);
         io::copy(&mut File::from(from), &mut to)?;
         set_metadata(to.as_fd(), &found)?;
         Ok(None)
@@ -116,8 +121,6 @@ impl Level {
 
 fn set_metadata(file: BorrowedFd<'_>, found: &Stat) -> io::Result<()> {
     let (uid, gid) = (Uid::from_raw(found.st_uid), Gid::from_raw(found.st_gid));
-    fs::fchown(file, Some(uid), Some(gid))?;
-    fs::fchmod(file, Mode::from_raw_mode(found.st_mode))?;
     let time = Timespec {
         tv_sec: found.st_mtime,
         tv_nsec: 0,
@@ -126,5 +129,12 @@ fn set_metadata(file: BorrowedFd<'_>, found: &Stat) -> io::Result<()> {
         last_access: time,
         last_modification: time,
     };
-    Ok(fs::futimens(file, &times)?)
+    let set = fs::fchown(file, Some(uid), Some(gid))
+        .and_then(|()| fs::fchmod(file, Mode::from_raw_mode(found.st_mode)))
+        .and_then(|()| fs::futimens(file, &times));
+    match set {
+        // The file systems of some volume plugins have fixed owners.
+        Err(rustix::io::Errno::PERM | rustix::io::Errno::NOTSUP) => Ok(()),
+        other => Ok(other?),
+    }
 }

@@ -458,7 +458,9 @@ impl Supervisor {
                     let fetched_by = user.on_host();
                     let given = provisioner.provide(launch, (user, &sandbox), &inputs);
                     provided = Some(Box::new(given.await?));
-                    if let (None, Some((uid, gid, _))) = (fetched_by, user.on_host()) {
+                    if let (None, Some((uid, gid, _))) = (fetched_by, user.on_host())
+                        && !launch.uris.is_empty()
+                    {
                         // Under the host user root, the image decides who owns the sandbox.
                         let sandbox = sandbox.clone();
                         let given = spawn_blocking(move || chown_tree(&sandbox, |_, _| (uid, gid)));

@@ -186,7 +186,6 @@ impl Provisioner {
         if launch.image.is_some() && host_user.is_some() {
             check_host_ports(launch)?;
         }
-        self.0.plugins.mount(launch, host_user.as_ref()).await?;
         let container = launch.container.as_str();
         let image = match &launch.image {
             Some(image) => Some((self.pull((&launch.container, image), news).await?, image)),
@@ -257,6 +256,12 @@ impl Provisioner {
         }
         if let Some(image) = &image {
             *user = image.record.user();
+        }
+        self.0
+            .plugins
+            .mount(launch, user.on_host().as_ref())
+            .await?;
+        if let Some(image) = &image {
             image.add_volumes(launch);
         }
         let address = attached.as_ref().and_then(|a| a.addresses.first().copied());

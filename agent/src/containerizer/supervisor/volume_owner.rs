@@ -153,6 +153,9 @@ impl VolumeOwners {
             }
             permissions::admit(role, (uid, gid))?;
         }
+        if is_unused(volume) {
+            std::os::unix::fs::chown(volume, Some(uid), Some(gid))?;
+        }
         let path = record_path(&self.work_dir, volume);
         let record = read(&path);
         let is_root_image = user.has_image && user.id_map.is_none();
@@ -214,6 +217,15 @@ impl VolumeOwners {
         let id = container.and_then(ContainerId::parse);
         id.is_some_and(|id| live.get(&id).is_some_and(|(_, container)| !container.ended))
     }
+}
+
+/// Whether a volume is as it was created: empty, and owned by root.
+pub(super) fn is_unused(volume: &Path) -> bool {
+    let is_empty = |mut entries: fs::ReadDir| {
+        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+    };
+    fs::metadata(volume).is_ok_and(|found| found.uid() == 0)
+        && fs::read_dir(volume).is_ok_and(is_empty)
 }
 
 /// Whether a running task may reach this volume through a link.

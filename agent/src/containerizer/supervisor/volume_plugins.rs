@@ -7,7 +7,7 @@ mod discovery;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use anyhow::Context as _;
 use http_body_util::{BodyExt, Limited};
 use serde_json::{Value, json};
 
+use super::volume_owner::is_unused;
 use crate::core::confinement::{Source, Volume};
 use crate::core::{Launch, external};
 use crate::fetcher::Switch;
@@ -128,15 +129,6 @@ async fn call(plugin: &Plugin, what: &str, body: &Value) -> anyhow::Result<Value
     };
     let answered = tokio::time::timeout(ANSWER_TIMEOUT, asked).await;
     answered.context("the plugin does not answer")?
-}
-
-/// Whether a volume is as a plugin creates it: empty, and owned by root.
-fn is_unused(volume: &Path) -> bool {
-    let is_empty = |mut entries: fs::ReadDir| {
-        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
-    };
-    fs::metadata(volume).is_ok_and(|found| found.uid() == 0)
-        && fs::read_dir(volume).is_ok_and(is_empty)
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -164,7 +164,9 @@ pub(super) fn check(container: &Container, network: &Network, p: &mut Problems) 
             let mut protocols = mapping.protocol.split(',');
             (mapping.host_port).is_some_and(|host| protocols.any(|protocol| names(host, protocol)))
         };
-        if network.mode == NetworkMode::Host || !container.port_mappings.iter().flatten().any(is_named) {
+        if network.mode == NetworkMode::Host
+            || !container.port_mappings.iter().flatten().any(is_named)
+        {
             p.rule(AT, publish.unmatched());
         }
     }
