@@ -283,4 +283,4 @@ docker-options:
         pid: host
         group_add: [44, audio]
         sysctls: [net.core.somaxconn=1024]
-        devices: [/dev/fuse, "/dev/a:/dev/b:r"]
+        devices: [/dev/fuse, "/dev/a:/dev/b:rw"]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use allotment_images::run_options::RunOptions;
 use serde_json::Value;
 
 use super::fields::{Fields, join};
@@ -24,20 +25,10 @@ const OPTIONS: [(&str, &str); 11] = [
 ];
 
 /// Keys of which agents support only some values. Any other value would fail at every launch.
-const LIMITED: [(&str, &str, &[&str]); 3] = [
-    ("ipc", "ipc", &["host", "private", "none", "shareable"]),
-    ("pid", "pid", &["host"]),
-    (
-        "security_opt",
-        "security-opt",
-        &[
-            "seccomp=unconfined",
-            "seccomp:unconfined",
-            "no-new-privileges",
-            "no-new-privileges=true",
-            "no-new-privileges:true",
-        ],
-    ),
+const LIMITED: [(&str, &str); 3] = [
+    ("ipc", "ipc"),
+    ("pid", "pid"),
+    ("security_opt", "security-opt"),
 ];
 
 pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
@@ -46,11 +37,11 @@ pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), Stri
             service.parameter(name, value);
         }
     }
-    for (key, name, supported) in LIMITED {
+    for (key, name) in LIMITED {
         for value in f.texts(key)?.iter().filter(|value| !value.is_empty()) {
-            match supported.contains(&value.as_str()) {
-                true => service.parameter(name, value),
-                false => f.note(key, &format!("{value} is not supported and is ignored")),
+            match RunOptions::default().read(name, value) {
+                Ok(()) => service.parameter(name, value),
+                Err(why) => f.note(key, &format!("{value} is ignored: {why}")),
             }
         }
     }

@@ -132,6 +132,11 @@ fn files_are_read_as_docker_compose_reads_them() {
         }
         let ours = ours.unwrap_or_else(|error| panic!("{case}: {error}"));
         assert_same_values(&case, &ours.group, &answer);
+        for app in ours.group["apps"].as_array().unwrap() {
+            let accepted =
+                allotment_services::core::parse::app(app, None, &allotment_types::Role::star());
+            assert!(accepted.is_ok(), "{case}: {accepted:?}");
+        }
         // The answer is itself a Compose file, with every value resolved and in its long form.
         let resolved = answer.to_string().replace(FOLDER, folder.to_str().unwrap());
         let theirs = read_in(&folder, &resolved).unwrap_or_else(|error| panic!("{case}: {error}"));
