@@ -305,14 +305,22 @@ fn part(text: &str) -> Result<f64, String> {
         .map_err(|_| "give a part of the whole, such as 0.1 or 10%".to_owned())
 }
 
-/// One line for each isolator: what it enforces here, or why it cannot be had.
+/// Reports what each isolator enforces here, or why it is unavailable.
+///
+/// Without root most isolators are expected to be unavailable, so the list goes to the log and
+/// the user sees only the summary that every agent prints.
 fn tell_isolators(agent: &Running) {
+    let is_root = nix::unistd::geteuid().is_root();
     for (isolator, said) in agent.isolators() {
         let (mark, clause) = match said {
             Ok(enforces) => ("yes", enforces),
             Err(reason) => ("NO ", reason),
         };
-        output::note(&format!("{mark} {:22}{clause}", isolator.name()));
+        if is_root {
+            output::note(&format!("{mark} {:22}{clause}", isolator.name()));
+        } else {
+            tracing::info!(%isolator, available = said.is_ok(), detail = %clause, "isolator checked");
+        }
     }
 }
 

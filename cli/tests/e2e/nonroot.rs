@@ -73,6 +73,23 @@ fn the_demo_holds_without_root_and_says_once_which_isolators_are_missing() {
 }
 
 #[test]
+fn a_start_without_root_prints_one_line_about_isolation() {
+    let home = home();
+    let mut local = local(home.path());
+    let master = local.ready("master");
+    local.ready("spark");
+    let args = ["agent", "--port=0", "--work-dir=agent", "--master", &master];
+    let mut agent = Process::start_command(unprivileged(home.path(), &args));
+    agent.ready("agent");
+    for process in [agent, local] {
+        let printed = process.stderr();
+        assert_eq!(printed.lines().count(), 1, "{printed}");
+        assert!(printed.contains("without full isolation"), "{printed}");
+        assert_eq!(process.terminate(), 0);
+    }
+}
+
+#[test]
 fn a_job_runs_without_root_as_the_one_who_started_the_cluster() {
     let home = home();
     let mut local = local(home.path());
