@@ -48,3 +48,4 @@ mod spark;
 mod standby;
 mod teams;
 mod terminal;
+mod tutorial;
