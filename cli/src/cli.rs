@@ -8,8 +8,8 @@ use futures_util::FutureExt as _;
 
 use crate::context::{self, COMMON, Connection, Context};
 use crate::{
-    access, app, completions, condor, demo, doctor, events, framework, image, job, local, manual,
-    node, output, role, roles, run, serve, setup, sim, task, top, usage, why,
+    access, app, completions, condor, demo, doctor, events, framework, help, image, job, local,
+    manual, node, output, role, roles, run, serve, setup, sim, task, top, usage, why,
 };
 
 /// A cluster manager in the two-level style of Apache Mesos.
@@ -131,7 +131,7 @@ enum Command {
     ///
     /// Example: `allot serve --dir public --port 8000`
     Serve(serve::Args),
-    /// Print the man page
+    /// Print the man page, or write the reference as man pages or Markdown
     ///
     /// Example: `allot manual --all man1`
     Manual(manual::Args),
@@ -197,7 +197,7 @@ pub(crate) fn layer_to_unpack(args: impl Iterator<Item = OsString>) -> Option<Ve
 
 /// Parses the command line; on wrong usage prints why and exits with 2.
 pub(crate) fn parse() -> Cli {
-    let mut command = command();
+    let mut command = help::grouped(command());
     let mut matches = command.get_matches_mut();
     context::keep_to_one_cluster(&mut matches);
     let parsed = Cli::from_arg_matches_mut(&mut matches);

@@ -1,6 +1,6 @@
 //! The `allot` binary: every role and every operator command.
 //!
-//! - [`cli`]: the tree of commands and flags.
+//! - [`cli`]: the tree of commands and flags. [`help`]: their groups. [`reference`]: their pages.
 //! - [`context`]: which cluster a command talks to. [`leader`]: retries across a change of leader.
 //! - [`credentials`]: who asks.
 //! - [`output`]: how anything is printed; [`exit`]: what exit codes mean.
@@ -27,6 +27,7 @@ mod events;
 mod exit;
 mod files;
 mod framework;
+mod help;
 mod http;
 mod image;
 mod job;
@@ -37,6 +38,7 @@ mod manual;
 mod master;
 mod node;
 mod output;
+mod reference;
 mod role;
 mod roles;
 mod rpc;

@@ -1,11 +1,11 @@
-//! `allot manual`: the help of all commands as manual pages.
+//! `allot manual`: the help of all commands as man pages or Markdown.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 
-use crate::{cli, output};
+use crate::{cli, output, reference};
 
 /// Arguments of `allot manual`.
 #[derive(Debug, clap::Args)]
@@ -13,12 +13,15 @@ pub(crate) struct Args {
     /// Write one man page per command to this directory [default: print the main page]
     #[arg(long, value_name = "DIR")]
     all: Option<PathBuf>,
+    /// Write the command-line and configuration references to this directory as Markdown
+    #[arg(long, value_name = "DIR", conflicts_with = "all")]
+    markdown: Option<PathBuf>,
 }
 
 /// Prints the page of `allot` itself for `man --local-file -`, or writes all.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let command = cli::command();
-    let Some(folder) = &args.all else {
+    let Some(folder) = args.all.as_ref().or(args.markdown.as_ref()) else {
         let mut page = Vec::new();
         clap_mangen::Man::new(command).render(&mut page)?;
         output::bytes(&page)?;
@@ -26,6 +29,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     };
     let cannot = || format!("cannot write manual pages to {}", folder.display());
     std::fs::create_dir_all(folder).with_context(cannot)?;
-    clap_mangen::generate_to(command, folder).with_context(cannot)?;
+    if args.markdown.is_some() {
+        for (name, page) in reference::pages(command)? {
+            std::fs::write(folder.join(name), page).with_context(cannot)?;
+        }
+    } else {
+        clap_mangen::generate_to(command, folder).with_context(cannot)?;
+    }
     Ok(ExitCode::SUCCESS)
 }

@@ -36,6 +36,7 @@ mod operator;
 mod oversubscription;
 mod page;
 mod pods;
+mod reference;
 mod regions;
 mod released;
 mod restarts;
