@@ -79,7 +79,7 @@ def _obsolete(known: list[Known], found: list[Difference]) -> list[str]:
 
 
 def _undocumented(known: list[Known]) -> list[str]:
-    rows = set(re.findall(r"^\| `([a-z0-9-]+)` \|", _PAGE.read_text(), re.MULTILINE))
+    rows = set(re.findall(r"^\| `([a-z][a-z0-9-]*)` \|", _PAGE.read_text(), re.MULTILINE))
     listed = {entry.row for entry in known}
     return [
         *(f"{_PAGE.name} has no row `{row}`" for row in sorted(listed - rows)),

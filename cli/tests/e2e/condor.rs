@@ -337,7 +337,8 @@ fn a_graph_goes_on_where_it_failed_and_where_it_was_killed() {
     std::fs::remove_file(pool.path("ran")).unwrap();
     pool.write(
         "work.dag",
-        "JOB a node.sub\nJOB b node.sub\nPARENT a CHILD b\nVARS a long=\"2\"\n",
+        "JOB a node.sub\nJOB b node.sub\nPARENT a CHILD b\n\
+         VARS a long=\"0; until test -e go; do sleep 0.05; done\"\n",
     );
     pool.run("condor_submit_dag -force work.dag").ok();
     eventually("a node runs", || (ran(&pool) == "a").then_some(()));
@@ -350,6 +351,7 @@ fn a_graph_goes_on_where_it_failed_and_where_it_was_killed() {
     eventually("it goes on", || {
         log(&pool).contains("RECOVERY").then_some(())
     });
+    pool.write("go", "");
     eventually("it is over again", || {
         let over = log(&pool).matches("EXITING WITH STATUS 0").count() == 2;
         over.then_some(())

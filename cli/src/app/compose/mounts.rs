@@ -47,8 +47,8 @@ enum Source {
 #[derive(Debug)]
 pub(super) struct NamedMount {
     volume: String,
-    target: String,
-    is_read_only: bool,
+    /// `TARGET[:OPTIONS]`.
+    place: String,
 }
 
 /// Whether something is managed outside the file, and its name there.
@@ -139,19 +139,10 @@ impl Storage {
                         json!({ "containerPath": folder, "mode": "RW", "persistent": persistent }),
                     );
                 }
-                for NamedMount {
-                    target,
-                    is_read_only,
-                    ..
-                } in mounts
-                {
-                    if is_on_agent {
-                        let mode = if is_read_only { ":ro" } else { "" };
-                        user.parameter("volume", &format!("{}:{target}{mode}", volume.name));
-                    } else {
-                        user.volumes
-                            .push(host_volume(&folder, &target, is_read_only));
-                    }
+                // The parameter mounts the persistent volume of that name, filled from the image.
+                let name = if is_on_agent { &volume.name } else { &folder };
+                for mount in mounts {
+                    user.parameter("volume", &format!("{name}:{}", mount.place));
                 }
             }
         }
@@ -268,20 +259,22 @@ fn mount(mut f: Fields<'_>, project: &Project<'_>, service: &mut Service) -> Res
     let target = f.required("target")?.trim_end_matches('/').to_owned();
     let is_read_only = f.is_set("read_only")?;
     f.inner("bind")?.allow("create_host_path", &["true"]);
-    f.inner("volume")?.allow("nocopy", &["false"]);
+    let no_copy = f.inner("volume")?.is_set("nocopy")?;
     match (f.required("type")?.as_str(), f.text("source")?) {
         ("bind", Some(source)) => {
             let path = host_path(&source, project)?;
-            service
-                .volumes
-                .push(host_volume(&path.to_string_lossy(), &target, is_read_only));
+            let mode = if is_read_only { "RO" } else { "RW" };
+            let volume = json!({ "containerPath": target, "hostPath": path.to_string_lossy(), "mode": mode });
+            service.volumes.push(volume);
         }
         ("volume", Some(volume)) if project.storage.volumes.contains_key(&volume) => {
-            service.named_mounts.push(NamedMount {
-                volume,
-                target,
-                is_read_only,
-            });
+            let place = match (is_read_only, no_copy) {
+                (false, false) => target,
+                (true, false) => format!("{target}:ro"),
+                (false, true) => format!("{target}:nocopy"),
+                (true, true) => format!("{target}:ro,nocopy"),
+            };
+            service.named_mounts.push(NamedMount { volume, place });
         }
         ("volume", Some(other)) => {
             return Err(f.wrong(
@@ -290,10 +283,10 @@ fn mount(mut f: Fields<'_>, project: &Project<'_>, service: &mut Service) -> Res
                 "a path or a name from the top-level `volumes`",
             ));
         }
-        ("volume", None) => f.note(
-            "",
-            &format!("{target} is anonymous and is not mounted; give it a name"),
-        ),
+        ("volume", None) => {
+            let mount = format!("dst={target},readonly={is_read_only},volume-nocopy={no_copy}");
+            service.parameter("mount", &mount);
+        }
         ("tmpfs", None) => {
             let size = f
                 .inner("tmpfs")?
@@ -315,11 +308,6 @@ fn mount(mut f: Fields<'_>, project: &Project<'_>, service: &mut Service) -> Res
         }
     }
     Ok(())
-}
-
-fn host_volume(source: &str, target: &str, is_read_only: bool) -> Value {
-    let mode = if is_read_only { "RO" } else { "RW" };
-    json!({ "containerPath": target, "hostPath": source, "mode": mode })
 }
 
 /// An absolute path without `~`, `.` and `..`.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use allotment_images::run_options::RunOptions;
+use allotment_images::run_options::{HOST_GATEWAY, RunOptions};
 use serde_json::Value;
 
 use super::fields::{Fields, join};
@@ -71,11 +71,8 @@ fn hosts(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
             .map_or_else(|| vec![addresses.clone()], Clone::clone);
         for address in addresses {
             let text = f.text_of("extra_hosts", &address)?;
-            if text == "host-gateway" {
-                f.note(
-                    "extra_hosts",
-                    &format!("{host} is ignored; replace host-gateway with an address"),
-                );
+            if text == HOST_GATEWAY {
+                hosts.insert(format!("{host}:{text}"));
                 continue;
             }
             let ip = text.trim_matches(['[', ']']).parse::<IpAddr>();

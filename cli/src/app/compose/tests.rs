@@ -184,6 +184,9 @@ volumes: {data: }",
         json!([256.0, {"mem": 1024.0}])
     );
     assert_eq!(db["container"]["volumes"][0]["persistent"]["size"], 1024);
+    let filled = json!({"key": "volume", "value": "data:/data"});
+    let parameters = db["container"]["docker"]["parameters"].as_array();
+    assert!(parameters.unwrap().contains(&filled), "{db}");
     assert_eq!(
         json!([
             web["id"],
@@ -301,7 +304,6 @@ fn a_setting_that_has_no_effect_is_reported_with_its_key() {
             "ports.app_protocol",
         ),
         ("volumes: ['/a:/a:rshared']", "volumes.bind.propagation"),
-        ("volumes: [/a]", "volumes"),
         ("depends_on: {b: {restart: true}}", "depends_on.b.restart"),
         (
             "depends_on: {b: {condition: service_completed_successfully}}",
