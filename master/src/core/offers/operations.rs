@@ -229,14 +229,15 @@ fn reserve(asker: Asker<'_>, from: Resources, to: Resources) -> Result<Conversio
     Ok(Conversion { from, to })
 }
 
-/// Mesos: what a framework with a principal reserves or creates carries that principal.
+/// A framework cannot reserve or create in another principal's name. Unlike in Mesos it may name
+/// none, because on a secured cluster it has a principal without having set one.
 fn principal(
     asker: Asker<'_>,
     resource: String,
     named: Option<&str>,
 ) -> Result<(), OperationFault> {
     match asker.principal {
-        Some(own) if named != Some(own) => Err(OperationFault::Principal {
+        Some(own) if named.is_some_and(|named| named != own) => Err(OperationFault::Principal {
             resource,
             named: named.map(super::accept::truncated),
             own: own.to_owned(),

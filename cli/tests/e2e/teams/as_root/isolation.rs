@@ -41,6 +41,24 @@ fn app_with_secret(id: &str, source: &str) -> Value {
 }
 
 #[test]
+fn a_teams_app_keeps_its_persistent_volume() {
+    let site = Site::start();
+    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 1}});
+    let app = json!({
+        "id": "/alpha/db",
+        "cmd": "id -un >> data/starts; cat data/starts; echo done; sleep 1000",
+        "container": {"type": "MESOS", "volumes": [volume]},
+    });
+    site.add_app(OWNER, app).ok();
+    let first = site.running(OWNER, "alpha_db");
+    assert_eq!(output(&site, OWNER, &first), "allot-team-alpha\ndone\n");
+    site.by(OWNER, &["app", "restart", "/alpha/db", "--wait"])
+        .ok();
+    let second = output(&site, OWNER, &site.running(OWNER, "alpha_db"));
+    assert_eq!(second, "allot-team-alpha\nallot-team-alpha\ndone\n");
+}
+
+#[test]
 fn secrets_are_encrypted_and_belong_to_their_team() {
     let site = Site::start();
     site.set_secret(OWNER, "/alpha/key", "stored-value\n").ok();
