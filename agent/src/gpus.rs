@@ -10,25 +10,22 @@ pub(crate) fn counted(text: &str, dev: &Path) -> String {
         Some((name, value))
             if name.trim() == "gpus" && value.trim().eq_ignore_ascii_case("auto") =>
         {
-            format!("gpus:{}", count(dev))
+            format!("gpus:{}", nvidia_numbers(dev).len())
         }
         _ => part.to_owned(),
     });
     parts.collect::<Vec<_>>().join(";")
 }
 
-fn count(dev: &Path) -> usize {
+/// The `N` of each `nvidiaN` in a directory of devices, in order.
+pub(crate) fn nvidia_numbers(dev: &Path) -> Vec<u32> {
     let entries = std::fs::read_dir(dev).into_iter().flatten().flatten();
-    entries
-        .filter_map(|entry| {
-            entry
-                .file_name()
-                .to_str()?
-                .strip_prefix("nvidia")?
-                .parse::<u32>()
-                .ok()
-        })
-        .count()
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    let mut numbers: Vec<u32> = names
+        .filter_map(|name| name.strip_prefix("nvidia")?.parse().ok())
+        .collect();
+    numbers.sort_unstable();
+    numbers
 }
 
 #[cfg(test)]

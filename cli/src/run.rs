@@ -67,7 +67,7 @@ Exit codes:
   202      wrong usage (2 when a flag is unknown or malformed)
   204      the master cannot be reached
 
-The command's standard input is empty, also with --tty until somebody attaches, unless --interactive types to it. Its output is copied as it is written.
+The command's standard input is empty, also with --tty until you attach, unless --interactive types to it. Its output is copied as it is written.
 
 Examples:
   allot run --cpus 0.5 -- /bin/echo hello

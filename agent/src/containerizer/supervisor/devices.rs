@@ -192,20 +192,7 @@ fn nvidia(dev: &Path) -> Option<Gpus> {
             .collect(),
         ..Edits::default()
     };
-    let number = |entry: fs::DirEntry| -> Option<u32> {
-        entry
-            .file_name()
-            .to_str()?
-            .strip_prefix("nvidia")?
-            .parse()
-            .ok()
-    };
-    let mut numbers: Vec<u32> = fs::read_dir(dev)
-        .ok()?
-        .flatten()
-        .filter_map(number)
-        .collect();
-    numbers.sort_unstable();
+    let numbers = crate::gpus::nvidia_numbers(dev);
     let common = NVIDIA_COMMON.iter().filter(|name| dev.join(name).exists());
     (!numbers.is_empty()).then(|| Gpus {
         common: edits(common.map(|name| (*name).to_owned()).collect()),

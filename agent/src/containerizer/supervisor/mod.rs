@@ -2,7 +2,8 @@
 //! news into the core's input.
 //!
 //! - `handle`: orders in, facts out, as the agent's loop sees it. `containers`: the books.
-//! - `orders`: what is done before the launcher hears of an order; `news`: what it says.
+//! - `orders`: what is done before the launcher hears of an order; `staging`: the slow part of it.
+//!   `news`: what the launcher says.
 //! - `process`: one launcher process; `outgoing`: bytes on their way to it, with descriptors.
 //! - `exec`: streams of further programs in containers; `sessions`: who hears of them. `attach`: the
 //!   terminal that a task was started with; `terminal`: our side of one.
@@ -39,6 +40,7 @@ pub(crate) mod sandbox;
 mod sandbox_login;
 mod sessions;
 mod shared_networks;
+mod staging;
 mod terminal;
 mod user;
 mod volume_owner;

@@ -1,10 +1,9 @@
-//! Orders on their way to the launcher: entered in the books, their sandboxes made and their files
-//! fetched, and written down for it.
+//! Orders on their way to the launcher: entered in the books, their sandboxes made, and written down
+//! for it.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use allotment_images::run_options::signal_number;
 use tokio::net::unix::OwnedWriteHalf;
@@ -21,9 +20,10 @@ use super::provision::Provided;
 use super::rootless::is_rootless;
 use super::sandbox::make_sandbox;
 use super::sessions::say_of;
+use super::staging::is_provisioned;
 use super::user::User;
-use super::volume_owner::{Use, chown_tree};
-use super::{Supervisor, devices, named_volumes, nested, put_order, rootless, sandbox_login};
+use super::volume_owner::Use;
+use super::{Supervisor, devices, named_volumes, nested, put_order, rootless};
 use crate::config::Isolator;
 use crate::core::image::SANDBOX;
 use crate::core::{ContainerId, Launch, Outcome};
@@ -411,77 +411,6 @@ impl Supervisor {
         Ok(order)
     }
 
-    /// Fetches files beside the loop; the queue hears of the end.
-    fn fetch(&self, prepared: Box<Prepared>) {
-        let needed = Isolator::FilesystemLinux;
-        let in_vain = !is_rootless() && !self.isolation.contains(&needed);
-        if prepared.launch.image.is_some() && in_vain {
-            return self.fail(&prepared.launch.container, needed.lacks("an image"));
-        }
-        let mut live = self.lock();
-        let Some((_, container)) = live.get(&prepared.launch.container) else {
-            return;
-        };
-        if container.ended {
-            return;
-        }
-        let (fetcher, orders) = (self.settings.fetcher.clone(), self.orders.clone());
-        let fetches = Arc::clone(&self.fetches);
-        let sandbox = prepared.sandbox.clone();
-        container.sandbox.clone_from(&sandbox);
-        container.is_provisioned = is_provisioned(&prepared.launch);
-        let provisioner = container
-            .is_provisioned
-            .then(|| self.settings.provisioner.clone());
-        if let Some(provisioner) = &provisioner {
-            provisioner.await_container(&prepared.launch);
-        }
-        let inputs = self.inputs.clone();
-        let volumes = Use::all(&prepared.launch, &self.settings.work_dir);
-        let owners = self.volume_owners.clone();
-        let task = tokio::spawn(async move {
-            let mut prepared = prepared;
-            let fetched = async {
-                let Prepared { launch, user, .. } = &mut *prepared;
-                // First, because the files may include credentials for the image.
-                if !launch.uris.is_empty() {
-                    let _permit = fetches.acquire().await;
-                    fetcher
-                        .fetch(&launch.uris, &sandbox, user.on_host().as_ref())
-                        .await?;
-                    if let Some(image) = &mut launch.image {
-                        sandbox_login::adopt(image, &sandbox)?;
-                    }
-                }
-                let mut provided = None;
-                if let Some(provisioner) = provisioner {
-                    let fetched_by = user.on_host();
-                    let given = provisioner.provide(launch, (user, &sandbox), &inputs);
-                    provided = Some(Box::new(given.await?));
-                    if let (None, Some((uid, gid, _))) = (fetched_by, user.on_host())
-                        && !launch.uris.is_empty()
-                    {
-                        // Under the host user root, the image decides who owns the sandbox.
-                        let sandbox = sandbox.clone();
-                        let given = spawn_blocking(move || chown_tree(&sandbox, |_, _| (uid, gid)));
-                        let given = given.await.unwrap_or_else(|died| Err(died.into()));
-                        given.map_err(|error| format!("cannot hand over the sandbox: {error}"))?;
-                    }
-                }
-                for volume in volumes {
-                    let (owners, container, user) =
-                        (owners.clone(), launch.container.clone(), user.clone());
-                    let claimed = spawn_blocking(move || owners.claim(&volume, &container, &user));
-                    claimed.await.map_err(|error| error.to_string())??;
-                }
-                Ok(provided)
-            };
-            let fetched = fetched.await;
-            let _ = orders.send(Order::Fetched(prepared, fetched)).await;
-        });
-        container.fetch = Some(task.abort_handle());
-    }
-
     /// Notes what a container is to hold; one that is launched only later is told then.
     fn resize(&self, resize: &Resize, bytes: &mut Vec<u8>) {
         let mut live = self.lock();
@@ -561,7 +490,7 @@ impl Supervisor {
         });
     }
 
-    fn fail(&self, id: &ContainerId, message: String) {
+    pub(super) fn fail(&self, id: &ContainerId, message: String) {
         self.end_before_launch(id, Outcome::NotStarted { message });
     }
 }
@@ -590,13 +519,6 @@ fn check_host_pid(launch: &Launch, is_allowed: bool) -> Result<(), String> {
         );
     }
     Ok(())
-}
-
-/// Whether a container is to have an image, a network or a name of its own, or external volumes.
-fn is_provisioned(launch: &Launch) -> bool {
-    let network = &launch.network;
-    let own = launch.image.is_some() || network.own.is_some() || network.hostname.is_some();
-    (own || crate::core::external::any(&launch.environment)) && launch.nested.is_none()
 }
 
 /// The variables of a program on the machine's own files.

@@ -1,0 +1,99 @@
+//! The slow steps before a launch, outside the loop: files, image, network and volumes.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio::task::spawn_blocking;
+
+use super::handle::{Order, Prepared};
+use super::rootless::is_rootless;
+use super::user::User;
+use super::volume_owner::{Use, chown_tree};
+use super::{Supervisor, sandbox_login};
+use crate::config::Isolator;
+use crate::core::Launch;
+
+impl Supervisor {
+    /// Fetches files beside the loop; the queue hears of the end.
+    pub(super) fn fetch(&self, prepared: Box<Prepared>) {
+        let needed = Isolator::FilesystemLinux;
+        let in_vain = !is_rootless() && !self.isolation.contains(&needed);
+        if prepared.launch.image.is_some() && in_vain {
+            return self.fail(&prepared.launch.container, needed.lacks("an image"));
+        }
+        let mut live = self.lock();
+        let Some((_, container)) = live.get(&prepared.launch.container) else {
+            return;
+        };
+        if container.ended {
+            return;
+        }
+        let (fetcher, orders) = (self.settings.fetcher.clone(), self.orders.clone());
+        let fetches = Arc::clone(&self.fetches);
+        let sandbox = prepared.sandbox.clone();
+        container.sandbox.clone_from(&sandbox);
+        container.is_provisioned = is_provisioned(&prepared.launch);
+        let provisioner = container
+            .is_provisioned
+            .then(|| self.settings.provisioner.clone());
+        if let Some(provisioner) = &provisioner {
+            provisioner.await_container(&prepared.launch);
+        }
+        let inputs = self.inputs.clone();
+        let volumes = Use::all(&prepared.launch, &self.settings.work_dir);
+        let owners = self.volume_owners.clone();
+        let task = tokio::spawn(async move {
+            let mut prepared = prepared;
+            let fetched = async {
+                let Prepared { launch, user, .. } = &mut *prepared;
+                // First, because the files may include credentials for the image.
+                if !launch.uris.is_empty() {
+                    let _permit = fetches.acquire().await;
+                    fetcher
+                        .fetch(&launch.uris, &sandbox, user.on_host().as_ref())
+                        .await?;
+                    if let Some(image) = &mut launch.image {
+                        sandbox_login::adopt(image, &sandbox)?;
+                    }
+                }
+                let mut provided = None;
+                if let Some(provisioner) = provisioner {
+                    let fetched_by = user.on_host();
+                    let given = provisioner.provide(launch, (user, &sandbox), &inputs);
+                    provided = Some(Box::new(given.await?));
+                    if fetched_by.is_none() && !launch.uris.is_empty() {
+                        hand_over(&sandbox, user).await?;
+                    }
+                }
+                for volume in volumes {
+                    let (owners, container, user) =
+                        (owners.clone(), launch.container.clone(), user.clone());
+                    let claimed = spawn_blocking(move || owners.claim(&volume, &container, &user));
+                    claimed.await.map_err(|error| error.to_string())??;
+                }
+                Ok(provided)
+            };
+            let fetched = fetched.await;
+            let _ = orders.send(Order::Fetched(prepared, fetched)).await;
+        });
+        container.fetch = Some(task.abort_handle());
+    }
+}
+
+/// Gives the files that root fetched to the image's main user.
+async fn hand_over(sandbox: &Path, user: &User) -> Result<(), String> {
+    let Some((uid, gid, _)) = user.on_host() else {
+        return Ok(());
+    };
+    let sandbox = sandbox.to_owned();
+    let given = spawn_blocking(move || chown_tree(&sandbox, |_, _| (uid, gid))).await;
+    let given = given.unwrap_or_else(|died| Err(died.into()));
+    given.map_err(|error| format!("cannot give the fetched files to the user {uid}: {error}"))
+}
+
+/// Whether a container is to have an image, a network or a name of its own, or external volumes.
+pub(super) fn is_provisioned(launch: &Launch) -> bool {
+    let network = &launch.network;
+    let own = launch.image.is_some() || network.own.is_some() || network.hostname.is_some();
+    (own || crate::core::external::any(&launch.environment)) && launch.nested.is_none()
+}
