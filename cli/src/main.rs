@@ -1,6 +1,6 @@
 //! The `allot` binary: every role and every operator command.
 //!
-//! - [`cli`]: the tree of commands and flags. [`help`]: their groups. [`reference`]: their pages.
+//! - [`cli`]: the tree of commands and flags. [`help`]: their groups. `reference`: their pages.
 //! - [`context`]: which cluster a command talks to. [`leader`]: retries across a change of leader.
 //! - [`credentials`]: who asks.
 //! - [`output`]: how anything is printed; [`exit`]: what exit codes mean.
