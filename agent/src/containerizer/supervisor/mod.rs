@@ -8,7 +8,8 @@
 //! - `exec`: streams of further programs in containers; `sessions`: who hears of them. `attach`: the
 //!   terminal that a task was started with; `terminal`: our side of one.
 //! - `nested`: sandboxes of nested containers.
-//! - `shared_networks`: one network for a group of tasks. `volume_plugins`: external volumes.
+//! - `shared_networks`: one network for a group of tasks. `volume_plugins`: external volumes;
+//!   `plugin_discovery`: where their plugins are.
 //! - `provision`: images and networks. `rootless`: what of them the agent can have without root.
 //! - `image_root`: the directories and user of a container with an image; `etc_files`: its `hosts`
 //!   and `resolv.conf`; `sandbox_login`: registry credentials among its fetched files.
@@ -33,6 +34,7 @@ mod news;
 mod orders;
 mod outgoing;
 mod permissions;
+mod plugin_discovery;
 pub(super) mod process;
 pub(crate) mod provision;
 mod rootless;

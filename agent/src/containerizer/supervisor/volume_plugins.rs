@@ -3,8 +3,6 @@
 //! What a container may have mounted is written down first, so that the next agent lets go of what
 //! ended meanwhile. Volumes are never removed.
 
-mod discovery;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::chown;
@@ -16,12 +14,12 @@ use anyhow::Context as _;
 use http_body_util::{BodyExt, Limited};
 use serde_json::{Value, json};
 
+use super::plugin_discovery::Plugin;
 use super::volume_owner::is_unused;
 use crate::core::confinement::{Source, Volume};
 use crate::core::{Launch, external};
 use crate::fetcher::Switch;
 use crate::provisioning::PluginPlaces;
-use discovery::Plugin;
 
 /// Attaching a disk of a cloud takes up to a minute or so.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
