@@ -381,15 +381,16 @@ mod tests {
     }
 
     #[test]
-    fn a_principal_signs_what_it_reserves() {
+    fn a_reservation_cannot_name_another_principal() {
         let asker = Asker {
             principal: Some("alice"),
             ..Asker::OPERATOR
         };
-        let unsigned = reserve_operation(&reserved("cpus:1", &["eng"], None));
-        assert!(told(&unsigned, asker).contains("the framework's is \"alice\""));
-        let signed = reserve_operation(&reserved("cpus:1", &["eng"], Some("alice")));
-        assert!(conversion(&signed, asker, &Resources::EMPTY).is_ok());
+        let by = |principal| reserve_operation(&reserved("cpus:1", &["eng"], principal));
+        assert!(told(&by(Some("bob")), asker).contains("the framework's is \"alice\""));
+        for principal in [Some("alice"), None] {
+            assert!(conversion(&by(principal), asker, &Resources::EMPTY).is_ok());
+        }
     }
 
     #[test]
