@@ -175,6 +175,7 @@ pub(super) async fn run(ctx: &Context, args: Run) -> anyhow::Result<ExitCode> {
         owner: owner(),
         batch_name: args.name,
         template,
+        tables: Vec::new(),
         procs: vec![ProcRun {
             count: args.count,
             changes: None,

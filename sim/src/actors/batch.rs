@@ -414,6 +414,7 @@ pub(crate) fn submission(
             owner: "sim".to_owned(),
             batch_name: String::new(),
             template,
+            tables: Vec::new(),
             procs: vec![allot::ProcRun {
                 count: jobs,
                 changes: None,

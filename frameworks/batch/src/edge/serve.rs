@@ -227,7 +227,10 @@ impl Batch for Server {
             .ask(QueueRequest::Reserve(request.into_inner().count))
             .await?
         {
-            Answer::Reserved(first) => Ok(Response::new(allot::ReserveClustersResponse { first })),
+            Answer::Reserved(first) => Ok(Response::new(allot::ReserveClustersResponse {
+                first,
+                takes_tables: None,
+            })),
             _ => Err(Status::internal("the queue gave the wrong answer")),
         }
     }
@@ -587,6 +590,13 @@ impl Batch for Server {
             .await
             .show(request.into_inner().cluster)
             .map(Response::new)
+    }
+
+    async fn chirp(
+        &self,
+        _request: Request<allot::ChirpRequest>,
+    ) -> Result<Response<allot::ChirpResponse>, Status> {
+        Err(Status::unimplemented("this queue does not serve condor_chirp"))
     }
 
     async fn why_job(

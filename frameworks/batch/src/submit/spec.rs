@@ -79,6 +79,10 @@ fields! {
     47 max_idle,
     48 resources,
     49 universe,
+    50 output_on_evict,
+    51 stream_output,
+    52 stream_error,
+    53 java,
 }
 
 /// Stands for a job's number where a million jobs differ in nothing else.

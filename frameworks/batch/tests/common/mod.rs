@@ -55,6 +55,7 @@ pub(crate) fn cluster(template: JobSpec, count: u32) -> SubmitJobsRequest {
             owner: "u".to_owned(),
             batch_name: String::new(),
             template,
+            tables: Vec::new(),
             procs: vec![ProcRun {
                 count,
                 changes: None,
