@@ -23,7 +23,7 @@ def command_name(name: str) -> str:
 
 def text_of(name: str, value: object) -> str:
     """Return the value of a command or item as text."""
-    if isinstance(value, os.PathLike):
+    if isinstance(value, (bytes, os.PathLike)):
         value = os.fsdecode(value)
     if not isinstance(value, (str, int, float, Expression)):
         raise TypeError(f"{name} must be a string, number, path or expression, not {type(value).__name__}")

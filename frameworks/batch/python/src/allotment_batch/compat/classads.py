@@ -24,6 +24,9 @@ class Value(Expression, enum.Enum):
     def __bool__(self) -> bool:
         return False
 
+    def __str__(self) -> str:
+        return self.text
+
     def __repr__(self) -> str:
         return f"Value.{self.name}"
 
@@ -111,6 +114,9 @@ class ClassAd(Names[Any]):
     def printOld(self) -> str:
         """Return a `name = expression` line for each attribute."""
         return "".join(f"{name} = {values.write(value)}\n" for name, value in self.items())
+
+    def __copy__(self) -> ClassAd:
+        return ClassAd(self)
 
     def __repr__(self) -> str:
         return values.write(self)

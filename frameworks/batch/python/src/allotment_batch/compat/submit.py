@@ -51,6 +51,9 @@ class Submit(Names[str]):
         with translated():
             super().__setitem__(submit_file.command_name(name), submit_file.text_of(name, value))
 
+    def __copy__(self: S) -> S:
+        return type(self)(self)
+
     def __str__(self) -> str:
         return submit_file.assignments(self) + f"queue {self._queue.text()}".rstrip() + "\n"
 
