@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_agent::{Attributes, Declared};
+use allotment_batch::core::sharing::FILE_SYSTEM_DOMAIN;
 use allotment_types::{FaultDomain, Resources};
 use anyhow::Context as _;
 
@@ -36,6 +37,10 @@ pub(crate) struct Args {
     /// Serve the batch framework on this port [default: 9618, or 0 with --port 0]
     #[arg(long, value_name = "PORT")]
     batch_port: Option<u16>,
+    /// Set the `FileSystemDomain` of the queue and the agents. Jobs with transfer lists then run in
+    /// their initial directory too, as in a personal HTCondor [default: none]
+    #[arg(long, value_name = "NAME")]
+    file_system_domain: Option<String>,
     /// Serve the Spark framework on this port [default: 7070 if it is free and the master uses
     /// 5050, otherwise 0]
     #[arg(long, value_name = "PORT")]
@@ -127,6 +132,9 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
         .map(|(share, given)| given.completed(share));
     let domains = domains(args.domain, n_agents)?;
     let master_domain = domains.first().cloned().flatten();
+    let declared = args.file_system_domain.iter();
+    let declared = declared.map(|name| format!("{FILE_SYSTEM_DOMAIN}:{name}"));
+    let attributes: Attributes = declared.collect::<String>().parse().map_err(roles::usage)?;
     let agents = shares
         .zip(1..)
         .zip(domains)
@@ -146,7 +154,7 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
             })?,
             resources,
             oversubscription: args.oversubscription.settings(),
-            attributes: Attributes::default(),
+            attributes: attributes.clone(),
             domain,
         })
         });
@@ -159,6 +167,7 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
         services_port: frameworks(args.services_port, 8080),
         services_role: args.services_role,
         batch_port: frameworks(args.batch_port, 9618),
+        file_system_domain: args.file_system_domain.clone(),
         spark_ports: match args.spark_port {
             Some(port) => vec![port],
             None if args.port == 5050 => vec![allotment_spark::PORT, 0],

@@ -31,6 +31,7 @@ fn queue(jobs_of_kind: usize, now: Timestamp) -> anyhow::Result<Core> {
         container_user: None,
         limits: BTreeMap::new(),
         unreachable_grace: std::time::Duration::ZERO,
+        sharing: allotment_batch::core::sharing::Sharing::default(),
         kept: String::new(),
         maps: Default::default(),
     };

@@ -49,6 +49,8 @@ pub(crate) struct Settings {
     pub(crate) services_role: Option<allotment_types::Role>,
     /// The port of the batch framework.
     pub(crate) batch_port: u16,
+    /// The name of the file system that the queue shares with the agents.
+    pub(crate) file_system_domain: Option<String>,
     /// The ports that the Spark framework tries, in order; none: it does not run.
     pub(crate) spark_ports: Vec<u16>,
     /// The agents, in order.
@@ -214,6 +216,7 @@ impl Cluster {
             masters: vec![master_url.clone()],
             user: roles::user(),
             hostname: roles::hostname(),
+            file_system_domain: settings.file_system_domain.clone(),
             role_if_new: "batch".parse().ok(),
             alone: true,
             ..Default::default()

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use allotment_batch::submit::commands::{Command, Verdict, judge};
 use allotment_batch::submit::edit;
-use allotment_classads::Expression;
+use allotment_classads::Ad;
 use allotment_proto::allot::{
     EditJobsRequest, JobActionRequest, JobActionResponse, JobId, JobSelection, JobSpec,
     JobVariable, JobVariables,
@@ -47,10 +46,19 @@ fn words_for(tool: Tool) -> (&'static str, &'static str, &'static str) {
 }
 
 pub(super) async fn run(ctx: &Context, tool: Tool, words: &Words) -> anyhow::Result<ExitCode> {
-    let (words, changes) = match tool {
-        Tool::Prio => priority(words)?,
-        Tool::Qedit => attributes(words)?,
-        _ => (words, None),
+    let mut names = BTreeSet::new();
+    let changes = match tool {
+        Tool::Prio => Some(priority(words)?),
+        Tool::Qedit => {
+            let items = attributes(words)?;
+            names.extend(items.iter().map(|item| item.name.clone()));
+            let changes = JobSpec {
+                attributes: Some(JobVariables { items }),
+                ..JobSpec::default()
+            };
+            Some(edit::interpreted(changes).map_err(Failure::Usage)?)
+        }
+        _ => None,
     };
     let rest: Vec<String> = match (tool, &changes) {
         (Tool::Prio, _) => words
@@ -66,6 +74,7 @@ pub(super) async fn run(ctx: &Context, tool: Tool, words: &Words) -> anyhow::Res
     let mut act = Act {
         tool,
         changes,
+        names,
         reason: words.value("reason").map(str::to_owned),
         all_done: true,
         is_relative: tool == Tool::Prio && !words.has("p"),
@@ -121,6 +130,8 @@ pub(super) async fn run(ctx: &Context, tool: Tool, words: &Words) -> anyhow::Res
 struct Act {
     tool: Tool,
     changes: Option<JobSpec>,
+    /// The attributes that `condor_qedit` sets.
+    names: BTreeSet<String>,
     reason: Option<String>,
     all_done: bool,
     is_forced: bool,
@@ -178,9 +189,11 @@ impl Act {
             (None, Tool::Release) => batch.client.release_jobs(ask(selection.clone())).await,
             (None, _) => batch.client.vacate_jobs(ask(selection.clone())).await,
         };
+        let mut matched = 0;
         let done = match answer {
             Ok(answer) => {
                 let answer = answer.into_inner();
+                matched = answer.changed + answer.unchanged;
                 // Whatever was so already is as it should be.
                 answer.changed > 0 || (self.changes.is_some() && answer.unchanged > 0)
             }
@@ -195,13 +208,12 @@ impl Act {
             output::error_bytes(fails(whose).as_bytes());
             return Ok(());
         }
-        if let Some(JobSpec {
-            attributes: Some(set),
-            ..
-        }) = &self.changes
-        {
-            let names: Vec<&str> = set.items.iter().map(|one| one.name.as_str()).collect();
-            return output::line(&format!("Set attribute \"{}\".", names.join("\", \"")));
+        if self.tool == Tool::Qedit {
+            return self.names.iter().try_for_each(|name| {
+                output::line(&format!(
+                    "Set attribute \"{name}\" for {matched} matching jobs."
+                ))
+            });
         }
         output::line(&format!("{whose} {}", if is_one { one } else { many }))
     }
@@ -221,15 +233,48 @@ async fn matching(
             proc: job.proc,
         }));
     }
+    let request = allotment_proto::allot::ListClustersRequest {};
+    let answer = batch.client.list_clusters(request).await;
+    let clusters = answer.map_err(|s| batch.refused(&s))?.into_inner().clusters;
+    let factories = clusters.iter().filter(|it| it.unmaterialized() > 0);
+    let factories: BTreeSet<u32> = factories.map(|it| it.cluster).collect();
+    let mut whole = BTreeSet::new();
     pages(batch, &chosen, |jobs| {
-        selection.jobs.extend(jobs.iter().map(|(job, _)| JobId {
-            cluster: job.cluster,
-            proc: job.proc,
-        }));
+        for (job, ad) in jobs {
+            if factories.contains(&job.cluster) && chosen.takes(&job, &cluster_ad(&ad)) {
+                whole.insert(job.cluster);
+            } else {
+                selection.jobs.push(JobId {
+                    cluster: job.cluster,
+                    proc: job.proc,
+                });
+            }
+        }
         Ok(true)
     })
     .await?;
+    selection.clusters.extend(whole);
     Ok(selection)
+}
+
+/// What all jobs of a cluster have in common. A constraint that this satisfies also means the jobs
+/// that are not materialized yet.
+fn cluster_ad(job: &Ad) -> Ad {
+    const SHARED: [&str; 6] = [
+        "ClusterId",
+        "DAGManJobId",
+        "JobBatchName",
+        "Owner",
+        "QDate",
+        "User",
+    ];
+    let mut ad = Ad::default();
+    for name in SHARED {
+        if let Some(value) = job.get(name) {
+            ad.insert(name, value.clone());
+        }
+    }
+    ad
 }
 
 async fn owned(batch: &mut Batch, tool: Tool, owner: &str) -> anyhow::Result<JobSelection> {
@@ -288,7 +333,7 @@ async fn raise(batch: &mut Batch, selection: JobSelection, by: i32) -> anyhow::R
 }
 
 /// `condor_prio -p 5 12`, and `condor_prio +5 12` of old.
-fn priority(words: &Words) -> Result<(&Words, Option<JobSpec>), Failure> {
+fn priority(words: &Words) -> Result<JobSpec, Failure> {
     let said = words.value("p").or_else(|| {
         let mut rest = words.rest.iter().map(String::as_str);
         rest.find(|word| word.starts_with(['+', '-']))
@@ -296,15 +341,14 @@ fn priority(words: &Words) -> Result<(&Words, Option<JobSpec>), Failure> {
     let priority = said.and_then(|said| said.trim_start_matches('+').parse().ok());
     let wrong =
         || Failure::Usage("give a priority with -p, as in condor_prio -p 5 12.3".to_owned());
-    let spec = JobSpec {
+    Ok(JobSpec {
         priority: Some(priority.ok_or_else(wrong)?),
         ..JobSpec::default()
-    };
-    Ok((words, Some(spec)))
+    })
 }
 
 /// `condor_qedit 12.3 RequestMemory 2048 Stage '"two"'`.
-fn attributes(words: &Words) -> Result<(&Words, Option<JobSpec>), Failure> {
+fn attributes(words: &Words) -> Result<Vec<JobVariable>, Failure> {
     let named = usize::from(!words.has("constraint"));
     let rest = words.rest.get(named..).unwrap_or_default();
     let mut pairs: Vec<(String, String)> = Vec::new();
@@ -329,31 +373,6 @@ fn attributes(words: &Words) -> Result<(&Words, Option<JobSpec>), Failure> {
         let text = "name an attribute and its value, as in condor_qedit 12.3 RequestMemory 2048";
         return Err(Failure::Usage(text.to_owned()));
     }
-    let mut spec = JobSpec::default();
-    let mut items = Vec::new();
-    for (name, value) in pairs {
-        let asks = matches!(
-            judge(&name),
-            Verdict::Known(
-                Command::RequestCpus
-                    | Command::RequestMemory
-                    | Command::RequestDisk
-                    | Command::Priority
-                    | Command::Requirements
-            )
-        );
-        if asks {
-            let setting = format!("{name}={value}");
-            let changes = edit::changes([setting.as_str()]).map_err(Failure::Usage)?;
-            spec = allotment_batch::submit::spec::overlay(&spec, &changes);
-            continue;
-        }
-        if let Err(error) = value.parse::<Expression>() {
-            let text = format!("{value:?} is no ClassAd expression: {error}; text needs quotes");
-            return Err(Failure::Usage(text));
-        }
-        items.push(JobVariable { name, value });
-    }
-    spec.attributes = (!items.is_empty()).then_some(JobVariables { items });
-    Ok((words, Some(spec)))
+    let item = |(name, value)| JobVariable { name, value };
+    Ok(pairs.into_iter().map(item).collect())
 }

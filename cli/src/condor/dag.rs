@@ -125,7 +125,7 @@ pub(super) async fn run(ctx: &Context, words: &Words) -> anyhow::Result<ExitCode
         return Ok(ExitCode::SUCCESS);
     }
     let source = Source::read(Path::new(&name))?;
-    let first_look = expand(&source, 1)?;
+    let first_look = expand(&source, 1, allotment_batch::submit::Form::Sample)?;
     let mut batch = Batch::connect(ctx).await?;
     for cluster in submitted(&mut batch, &source, first_look).await? {
         let (id, jobs) = (cluster.cluster, cluster.jobs);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use allotment_batch::core::job_ad;
-use allotment_batch::submit::{Submission, spec};
+use allotment_batch::submit::{Form, Submission, spec};
 use allotment_proto::allot::JobView;
 
 use super::words::{Takes, Words};
@@ -62,6 +62,7 @@ async fn submit(
 ) -> anyhow::Result<ExitCode> {
     let mut source = Source::read(Path::new(file))?;
     source.grows = true;
+    source.is_factory = words.has("factory");
     source.spools = words.has("spool") || words.has("remote");
     let mut appended: Vec<String> = words
         .all("append")
@@ -73,7 +74,9 @@ async fn submit(
     for (_, taken) in words.all("queue") {
         source.text += &format!("queue {}\n", taken.join(" "));
     }
-    let first_look = expand(&source, 1)?;
+    let dump_to = words.value("dry-run").or_else(|| words.value("dump"));
+    let form = dump_to.map_or(Form::Sample, |_| Form::Changes);
+    let first_look = expand(&source, 1, form)?;
     let warnings = first_look.warnings.iter();
     for warning in warnings {
         output::error_bytes(format!("\nWARNING: {}, {warning}\n", source.name).as_bytes());
@@ -87,16 +90,18 @@ async fn submit(
         );
         return Err(Failure::Usage(text).into());
     }
-    if let Some(place) = words.value("dry-run").or_else(|| words.value("dump")) {
+    if let Some(place) = dump_to {
         return dump(&first_look, place);
     }
+    let mut templates = first_look.clusters.iter().map(|cluster| &cluster.template);
+    let is_late = source.is_factory || templates.any(spec::is_late);
     let mut batch = Batch::connect(ctx).await?;
     let clusters = submitted(&mut batch, &source, first_look).await?;
     if words.has("verbose")
         && let Some(first) = clusters.first()
     {
         let head = |view: &JobView| format!("** Proc {}.{}:\n", view.cluster, view.proc);
-        output::text(&ads(&expand(&source, first.cluster)?, head))?;
+        output::text(&ads(&expand(&source, first.cluster, Form::Changes)?, head))?;
     }
     if words.has("terse") {
         for cluster in clusters {
@@ -107,6 +112,7 @@ async fn submit(
     }
     let jobs: u32 = clusters.iter().map(|cluster| cluster.jobs).sum();
     let dots = ".".repeat(usize::try_from(jobs).unwrap_or(1).clamp(1, 1000));
+    let dots = if is_late { "" } else { &dots };
     output::line(&format!("Submitting job(s){dots}"))?;
     for cluster in clusters {
         let (id, jobs) = (cluster.cluster, cluster.jobs);

@@ -130,6 +130,7 @@ fn settings(folder: PathBuf) -> anyhow::Result<Settings> {
         services_port: 0,
         services_role: None,
         batch_port: 0,
+        file_system_domain: None,
         spark_ports: Vec::new(),
         agents: agents.collect(),
     })

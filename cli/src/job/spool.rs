@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use allotment_batch::core::{job::n_nodes, kept};
 use allotment_batch::pieces::{self, PIECE, Pieces};
 use allotment_batch::submit::spec;
+use allotment_batch::table::ROWS_FILE;
 use allotment_proto::allot::{
     ClusterSubmission, FilePiece, JobId, ShowJobRequest, SpoolFilesRequest,
 };
@@ -60,6 +61,39 @@ pub(super) async fn send(batch: &mut Batch, cluster: &mut ClusterSubmission) -> 
             .map_err(|s| batch.refused(&s))?;
     }
     cluster.template.spool = Some(spool);
+    Ok(())
+}
+
+/// Sends the rows of a cluster's large job tables ahead, because they may not fit in a message.
+pub(super) async fn send_rows(
+    batch: &mut Batch,
+    cluster: &mut ClusterSubmission,
+) -> anyhow::Result<()> {
+    const PIECES_PER_CALL: usize = 4;
+    let id = cluster.cluster();
+    for table in &mut cluster.tables {
+        let Some(rows) = table.rows.take_if(|rows| rows.len() > PIECE / 4) else {
+            continue;
+        };
+        let spool = table.spool.insert(format!("rows{id}x{}", table.first));
+        // A short piece ends the file, even an empty one.
+        let piece = |offset: usize| FilePiece {
+            path: ROWS_FILE.to_owned(),
+            mode: 0o600,
+            offset: Some(offset as u64),
+            data: Some(rows.slice(offset..rows.len().min(offset + PIECE))),
+            ..FilePiece::default()
+        };
+        let pieces: Vec<FilePiece> = (0..=rows.len()).step_by(PIECE).map(piece).collect();
+        for pieces in pieces.chunks(PIECES_PER_CALL) {
+            let request = SpoolFilesRequest {
+                spool: spool.clone(),
+                pieces: pieces.to_vec(),
+            };
+            let sent = batch.client.spool_files(request).await;
+            sent.map_err(|status| batch.refused(&status))?;
+        }
+    }
     Ok(())
 }
 

@@ -4,10 +4,10 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use allotment_batch::submit::{self, Machine, Submission, SubmitError};
+use allotment_batch::submit::{self, Form, Machine, Submission, SubmitError};
 use allotment_proto::allot::{
-    ClusterSubmission, JobSpec, JobVariable, ProcRun, ReserveClustersRequest, StringList,
-    SubmitJobsRequest, SubmittedCluster, WaitJobsRequest,
+    ClusterSubmission, FileTransfer, JobSpec, JobVariable, ProcRun, ReserveClustersRequest,
+    StringList, SubmitJobsRequest, SubmittedCluster, WaitJobsRequest,
 };
 use anyhow::Context as _;
 use prost::Message as _;
@@ -67,7 +67,12 @@ pub(super) struct Run {
 
 pub(super) async fn submit(ctx: &Context, args: Submit) -> anyhow::Result<ExitCode> {
     let source = Source::read(&args.file)?;
-    let first_look = expand(&source, 1)?;
+    let form = if args.dry_run {
+        Form::Tables
+    } else {
+        Form::Sample
+    };
+    let first_look = expand(&source, 1, form)?;
     for warning in &first_look.warnings {
         output::error_bytes(format!("warning: {}, {warning}\n", source.name).as_bytes());
     }
@@ -97,7 +102,20 @@ pub(crate) async fn submitted(
         .reserve_clusters(ReserveClustersRequest { count })
         .await
         .map_err(|s| batch.refused(&s))?;
-    let mut submission = expand(source, reserved.into_inner().first)?;
+    let reserved = reserved.into_inner();
+    // Spooling needs the input files of each job.
+    let form = if reserved.takes_tables() && !source.spools {
+        Form::Tables
+    } else {
+        Form::Changes
+    };
+    let mut submission = expand(source, reserved.first, form)?;
+    for cluster in &mut submission.clusters {
+        if source.is_factory && !submit::spec::is_late(&cluster.template) {
+            cluster.template.max_running = Some(i32::MAX.cast_unsigned());
+        }
+        super::spool::send_rows(batch, cluster).await?;
+    }
     if source.grows {
         submission
             .clusters
@@ -131,10 +149,16 @@ fn let_grow(spec: &mut JobSpec) {
 }
 
 /// The jobs of a submit file, in clusters that are numbered from `first`.
-pub(crate) fn expand(source: &Source, first: u32) -> anyhow::Result<Submission> {
-    let machine = Machine::new(source.folder.clone(), source.read_at);
-    submit::expand(&source.text, &source.name, &owner(), first, &machine)
-        .map_err(|error| Failure::Usage(mistakes(&source.name, &error)).into())
+pub(crate) fn expand(source: &Source, first: u32, form: Form) -> anyhow::Result<Submission> {
+    submit::expand_as(
+        form,
+        &source.text,
+        &source.name,
+        &owner(),
+        first,
+        &source.machine,
+    )
+    .map_err(|error| Failure::Usage(mistakes(&source.name, &error)).into())
 }
 
 pub(super) async fn run(ctx: &Context, args: Run) -> anyhow::Result<ExitCode> {
@@ -161,6 +185,7 @@ pub(super) async fn run(ctx: &Context, args: Run) -> anyhow::Result<ExitCode> {
             items: words.collect(),
         }),
         transfer_executable: Some(false),
+        file_transfer: Some(FileTransfer::Yes.into()),
         output: absolute(args.stdout),
         error: absolute(args.stderr),
         log: absolute(args.log),
@@ -232,9 +257,10 @@ pub(crate) struct Source {
     pub(crate) spools: bool,
     /// Jobs that say nothing of memory get a second try with more.
     pub(crate) grows: bool,
-    /// Where its relative paths start: the current folder, as `condor_submit` has it.
-    folder: PathBuf,
-    read_at: jiff::Timestamp,
+    /// Its jobs are materialized late even without a limit.
+    pub(crate) is_factory: bool,
+    /// Its relative paths start in the current folder, as `condor_submit` has it.
+    machine: Machine,
 }
 
 impl Source {
@@ -264,8 +290,8 @@ impl Source {
             spools: false,
             grows: false,
             name,
-            folder,
-            read_at: jiff::Timestamp::now(),
+            is_factory: false,
+            machine: Machine::new(folder, jiff::Timestamp::now()),
         })
     }
 }

@@ -43,6 +43,10 @@ pub(crate) struct Args {
     /// listen address, or the host name when listening on all interfaces]
     #[arg(long, value_name = "URL")]
     advertise: Option<String>,
+    /// Declare that agents with this `FileSystemDomain` attribute share this machine's files. Jobs
+    /// with `should_transfer_files = IF_NEEDED` run there in their initial directory [default: none]
+    #[arg(long, value_name = "NAME")]
+    file_system_domain: Option<String>,
     /// Fail over to a standby with the same data directory after the leader is silent for this long
     #[arg(long, value_parser = duration, default_value = "10s", value_name = "DURATION")]
     leader_lease: Duration,
@@ -113,6 +117,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         role_if_new: "batch".parse().ok().filter(|_| args.role.is_none()),
         role: args.role.unwrap_or_else(allotment_types::Role::star),
         hostname: hostname(),
+        file_system_domain: args.file_system_domain,
         advertised_url,
         leader_lease: args.leader_lease,
         unreachable_grace: args.unreachable_grace,

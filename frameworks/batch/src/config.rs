@@ -42,6 +42,8 @@ pub struct Config {
     /// What this machine is called; agents of the same name, and agents that serve on a loopback
     /// address, are taken to see the same files.
     pub hostname: String,
+    /// Agents with this `FileSystemDomain` attribute share this machine's files.
+    pub file_system_domain: Option<String>,
     /// Where agents on other machines, which fetch input files, and standbys reach this process,
     /// `http://host:port`; `None`: the address it listens on.
     pub advertised_url: Option<String>,
@@ -77,6 +79,7 @@ impl Default for Config {
             role: Role::star(),
             role_if_new: None,
             hostname: "localhost".to_owned(),
+            file_system_domain: None,
             advertised_url: None,
             leader_lease: Duration::from_secs(10),
             unreachable_grace: Duration::ZERO,

@@ -18,8 +18,10 @@ use tracing::{info, warn};
 use crate::clock;
 use crate::config::{Config, FAILOVER_TIMEOUT};
 use crate::core::record::Durable;
+use crate::core::sharing::Sharing;
 use crate::core::{Core, Settings};
 use crate::edge;
+use crate::edge::chirp::Tokens;
 use crate::edge::driver::{Callers, Driver};
 use crate::edge::rights::Rules;
 use crate::edge::serve::Server;
@@ -235,7 +237,19 @@ impl Process {
             container_user: numbers_of(&config.user),
             limits: config.limits.clone(),
             unreachable_grace: config.unreachable_grace,
+            sharing: Sharing {
+                domain: config.file_system_domain.clone(),
+                runs_as_queue: config.user == process_user(),
+            },
         };
+        let tokens = Tokens::open(
+            &config.data_dir,
+            &self.advertised,
+            config.credentials.clone(),
+        );
+        let tokens = Arc::new(tokens.map_err(|error| Died {
+            reason: format!("cannot write to {}: {error}", config.data_dir.display()),
+        })?);
         let core = Core::recover(settings, durable, clock::now());
         let scheduler =
             Scheduler::within(self.shared.cluster(), subscription).map_err(|error| Died {
@@ -258,6 +272,7 @@ impl Process {
             reader: store.reader(),
             agents: agents.clone(),
             spool: Arc::clone(&spool),
+            tokens: Arc::clone(&tokens),
             metrics: Arc::clone(&metrics),
             default_memory_mib: config.default_memory_mib,
             kept,
@@ -279,6 +294,7 @@ impl Process {
             transfers: Transfers::new(agents),
             framework,
             spool,
+            tokens,
             metrics,
             callers: Callers::default(),
             unsent: VecDeque::new(),
@@ -293,6 +309,7 @@ impl Process {
             leader = election.follows() => End::Deposed(leader.url),
             _ = stop => End::Stopped,
             never = server.keep_tidy() => match never {},
+            never = server.keep_measuring(&config.credentials) => match never {},
         };
         let giving_up = "the queue is given up".to_owned();
         self.stage.send_replace(Stage::Waiting(giving_up));

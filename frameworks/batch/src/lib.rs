@@ -21,7 +21,9 @@ pub mod pieces;
 pub mod running;
 pub mod store;
 pub mod submit;
+pub mod table;
 
 pub use config::{Config, ConfigError};
+pub use edge::chirp::{CHIRP_CA_VARIABLE, CHIRP_VARIABLE};
 pub use edge::rights::USER_HEADER;
 pub use running::{Died, Running, StartError, start};

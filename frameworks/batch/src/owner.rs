@@ -88,7 +88,11 @@ pub(crate) fn open(user: Option<&JobUser>, path: &Path, flags: OFlags) -> io::Re
 
 /// Opens a regular file for reading.
 pub(crate) fn read(user: Option<&JobUser>, path: &Path) -> io::Result<File> {
-    let file = open(user, path, OFlags::RDONLY)?;
+    regular(user, open(user, path, OFlags::RDONLY)?)
+}
+
+/// Passes a file that was opened as `user`, if it is a regular one.
+pub(crate) fn regular(user: Option<&JobUser>, file: File) -> io::Result<File> {
     // A thread may read more of its own process than its user may.
     let is_ours =
         user.is_some() && rustix::fs::fstatfs(&file)?.f_type == rustix::fs::PROC_SUPER_MAGIC;

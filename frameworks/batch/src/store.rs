@@ -25,9 +25,10 @@ use redb::{
     TableDefinition, WriteTransaction,
 };
 
+use crate::core::event_log::TEXT_MAX;
 use crate::core::job::JobKey;
 use crate::core::record::{Durable, Record};
-use load::{ACCOUNT, FORMAT, FORMAT_KEY, FORMAT_PLAIN};
+use load::{ACCOUNT, FACTORY, FORMAT, FORMAT_KEY, FORMAT_PLAIN};
 use logs::{Logs, OutboxText, restore_text};
 
 pub use reader::{Past, Reader};
@@ -250,6 +251,7 @@ impl Store {
     pub fn reader(&self) -> Reader {
         Reader {
             db: Arc::clone(&self.db),
+            large: Arc::default(),
         }
     }
 
@@ -258,7 +260,7 @@ impl Store {
     /// # Errors
     /// [`StoreError`]; nothing of the records counts then.
     pub fn commit(&mut self, records: Vec<Record>) -> Result<(), StoreError> {
-        let mut texts: BTreeMap<String, OutboxText> = BTreeMap::new();
+        let mut texts: BTreeMap<String, Vec<OutboxText>> = BTreeMap::new();
         let mut txn = self.db.begin_write().map_err(database(WRITE))?;
         // One fsync per turn: what is told to anybody follows it.
         txn.set_durability(Durability::Immediate)
@@ -271,6 +273,11 @@ impl Store {
             let mut jobs = txn.open_table(JOBS)?;
             let mut history = txn.open_table(HISTORY)?;
             let mut order = txn.open_table(ORDER)?;
+            let format = records.iter().map(load::format_of).max();
+            let format = format.unwrap_or(FORMAT_PLAIN).to_be_bytes();
+            if (meta.get(FORMAT_KEY)?).is_none_or(|has| *has.value() < format[..]) {
+                meta.insert(FORMAT_KEY, format.as_slice())?;
+            }
             for record in records {
                 match record {
                     Record::NextCluster(next) => {
@@ -283,14 +290,13 @@ impl Store {
                         meta.remove(FRAMEWORK)?;
                     }
                     Record::Cluster(id, stored) => {
-                        let format = load::format_of(&stored);
-                        let has = meta.get(FORMAT_KEY)?.map(|has| has.value().to_vec());
-                        if has.is_none_or(|has| *has < format.to_be_bytes()[..]) {
-                            meta.insert(FORMAT_KEY, format.to_be_bytes().as_slice())?;
-                        }
                         clusters.insert(id, stored.encode_to_vec().as_slice())?;
                         live.insert(id, ())?;
                         self.live.insert(id);
+                    }
+                    Record::Factory(id, stored) => {
+                        let key = format!("{FACTORY}{id}");
+                        meta.insert(key.as_str(), stored.encode_to_vec().as_slice())?;
                     }
                     Record::Job(key, stored) => {
                         jobs.insert(pair(key), stored.encode_to_vec().as_slice())?;
@@ -313,6 +319,7 @@ impl Store {
                     }
                     Record::ClusterEnded(id) => {
                         live.remove(id)?;
+                        meta.remove(format!("{FACTORY}{id}").as_str())?;
                         ended.push(id);
                     }
                     Record::Account(name, stored) => {
@@ -323,9 +330,14 @@ impl Store {
                         let row = OutboxText {
                             path,
                             user,
-                            ..OutboxText::default()
+                            text,
+                            offset: 0,
                         };
-                        texts.entry(row.log()).or_insert(row).text.push_str(&text);
+                        let rows = texts.entry(row.log()).or_default();
+                        match rows.last_mut().filter(|last| last.text.len() < TEXT_MAX) {
+                            Some(last) => last.text.push_str(&row.text),
+                            None => rows.push(row),
+                        }
                     }
                 }
             }
@@ -420,18 +432,22 @@ impl Store {
     fn put_outbox(
         &mut self,
         txn: &WriteTransaction,
-        texts: BTreeMap<String, OutboxText>,
+        texts: BTreeMap<String, Vec<OutboxText>>,
     ) -> Result<Vec<(u64, OutboxText)>, redb::Error> {
         if texts.is_empty() {
             return Ok(Vec::new());
         }
         let mut outbox = txn.open_table(OUTBOX)?;
         let mut out = Vec::with_capacity(texts.len());
-        for mut row in texts.into_values() {
-            row.offset = self.logs.length(&row);
-            outbox.insert(self.next_text, row.encode_to_vec().as_slice())?;
-            out.push((self.next_text, row));
-            self.next_text += 1;
+        for rows in texts.into_values() {
+            let mut end = None;
+            for mut row in rows {
+                row.offset = end.unwrap_or_else(|| self.logs.length(&row));
+                end = Some(row.offset + row.text.len() as u64);
+                outbox.insert(self.next_text, row.encode_to_vec().as_slice())?;
+                out.push((self.next_text, row));
+                self.next_text += 1;
+            }
         }
         Ok(out)
     }

@@ -150,7 +150,11 @@ impl Life<'_> {
                     task: transfer.task,
                     outcome: Ok(()),
                 }),
-                Effect::Reply(..) | Effect::Ended(_) | Effect::RunOver(_) | Effect::Discard(_) => {}
+                Effect::Reply(..)
+                | Effect::Ended(_)
+                | Effect::Dropped(..)
+                | Effect::RunOver(_)
+                | Effect::Discard(_) => {}
             }
         }
         Ok(next)

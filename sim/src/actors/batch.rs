@@ -241,7 +241,10 @@ impl Batch {
                         return Err(format!("the queue takes a good submission: {refusal}"));
                     }
                 }
-                Effect::Ended(_) | Effect::RunOver(_) | Effect::Discard(_) => {}
+                Effect::Ended(_)
+                | Effect::Dropped(..)
+                | Effect::RunOver(_)
+                | Effect::Discard(_) => {}
             }
         }
         Ok(deeds)
@@ -299,6 +302,9 @@ impl Batch {
             Record::Cluster(id, stored) => {
                 self.durable.clusters.retain(|(known, _)| *known != id);
                 self.durable.clusters.push((id, *stored));
+            }
+            Record::Factory(id, stored) => {
+                self.durable.factories.insert(id, *stored);
             }
             Record::Job(key, stored) => {
                 // The only thing here that another run would not mend.
@@ -386,6 +392,7 @@ pub(crate) fn settings(rng: &mut Rng) -> Settings {
         container_user: None,
         limits: std::collections::BTreeMap::new(),
         unreachable_grace: std::time::Duration::ZERO,
+        sharing: allotment_batch::core::sharing::Sharing::default(),
     }
 }
 

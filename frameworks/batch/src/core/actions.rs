@@ -1,19 +1,17 @@
-//! What users do to jobs: remove, hold, release, edit.
+//! What users do to jobs: remove, hold, release, vacate.
 
 use std::collections::BTreeSet;
 
 use allotment_framework_sdk::Call;
-use allotment_proto::allot::{JobSelection, JobSpec, JobVariable};
+use allotment_proto::allot::JobSelection;
 use allotment_types::Timestamp;
 
 use super::event_log::Event;
 use super::job::{JobKey, State};
-use super::submit::check_spec;
 use super::{Action, Answer, Core, Effect, Record, Refusal, Ticket};
-use crate::submit::spec;
 
 /// HTCondor's code for "a user asked for it".
-const HELD_BY_USER: u32 = 1;
+pub(super) const HELD_BY_USER: u32 = 1;
 
 impl Core {
     /// The unfinished jobs that are meant.
@@ -26,9 +24,8 @@ impl Core {
         }
         let mut keys = BTreeSet::new();
         for cluster in &selection.clusters {
-            let before = keys.len();
             keys.extend(self.jobs_of(*cluster));
-            if keys.len() == before {
+            if !self.clusters.contains_key(cluster) {
                 return Err(Refusal::NoJob(cluster.to_string()));
             }
         }
@@ -43,6 +40,15 @@ impl Core {
             keys.insert(key);
         }
         Ok(keys)
+    }
+
+    /// The clusters that are meant as a whole.
+    pub(super) fn whole_clusters(&self, selection: &JobSelection) -> Vec<u32> {
+        if selection.all() {
+            self.clusters.keys().copied().collect()
+        } else {
+            selection.clusters.clone()
+        }
     }
 
     /// The unfinished jobs of one cluster.
@@ -81,6 +87,12 @@ impl Core {
                 unchanged += 1;
             }
         }
+        for id in self.whole_clusters(selection) {
+            // A factory counts only if no job does.
+            if self.act_on_factory(now, id, action, &reason) {
+                changed = changed.max(1);
+            }
+        }
         self.reply(ticket, Answer::Acted { changed, unchanged });
     }
 
@@ -99,84 +111,8 @@ impl Core {
         );
     }
 
-    /// Changes what jobs ask for; a run that goes on keeps what it has.
-    pub(super) fn on_edit(&mut self, ticket: Ticket, selection: &JobSelection, changes: JobSpec) {
-        let known = JobSpec {
-            cpus_milli: changes.cpus_milli,
-            memory_mib: changes.memory_mib,
-            disk_kib: changes.disk_kib,
-            priority: changes.priority,
-            requirements: changes.requirements.clone(),
-            attributes: changes.attributes.clone(),
-            ..JobSpec::default()
-        };
-        let problem = if known != changes || known == JobSpec::default() {
-            Err(
-                "only cpus, memory, disk, requirements, priority and attributes of a job can be changed; \
-                 name one"
-                    .to_owned(),
-            )
-        } else {
-            check_spec(&known)
-        };
-        let chosen = problem
-            .map_err(Refusal::Invalid)
-            .and_then(|()| self.select(selection));
-        let keys = match chosen {
-            Ok(keys) => keys,
-            Err(refusal) => return self.reply(ticket, Answer::Refused(refusal)),
-        };
-        let (mut changed, mut unchanged) = (0, 0);
-        for key in keys {
-            if self.edit(key, &known) {
-                changed += 1;
-            } else {
-                unchanged += 1;
-            }
-        }
-        self.reply(ticket, Answer::Acted { changed, unchanged });
-    }
-
-    fn edit(&mut self, key: JobKey, changes: &JobSpec) -> bool {
-        let (Some(cluster), Some(job)) = (self.clusters.get(&key.cluster), self.jobs.get_mut(&key))
-        else {
-            return false;
-        };
-        let before = job.edits.as_deref().cloned().unwrap_or_default();
-        let mut edits = spec::overlay(&before, changes);
-        if let Some(more) = &changes.attributes {
-            let mut all = job.spec(key, cluster).attributes.unwrap_or_default();
-            for one in &more.items {
-                let is_it = |known: &&mut JobVariable| known.name.eq_ignore_ascii_case(&one.name);
-                match all.items.iter_mut().find(is_it) {
-                    Some(known) => known.clone_from(one),
-                    None => all.items.push(one.clone()),
-                }
-            }
-            edits.attributes = Some(all);
-        }
-        if edits == before {
-            return false;
-        }
-        let submitted = cluster.submitted;
-        let is_idle = matches!(job.state, State::Idle);
-        if is_idle {
-            self.idle.remove(job.size, job.priority, submitted, key);
-        }
-        let default = self.settings.default_memory_mib;
-        (job.size, job.priority) =
-            self.autoclusters
-                .asks((key.cluster, cluster), key.proc, Some(&edits), default);
-        job.edits = Some(Box::new(edits));
-        if is_idle {
-            self.idle.insert(job.size, job.priority, submitted, key);
-            self.asking.woken = true;
-        }
-        self.persist_job(key);
-        true
-    }
-
     pub(super) fn remove(&mut self, now: Timestamp, key: JobKey, reason: &str) -> bool {
+        self.log_eviction(now, key, reason);
         let Some(acknowledgement) = self.stop(key) else {
             return false;
         };
@@ -195,26 +131,19 @@ impl Core {
         subcode: u32,
         reason: &str,
     ) -> bool {
-        let held = |job: &super::job::Job| matches!(job.state, State::Held { .. });
-        if self.jobs.get(&key).is_none_or(held) {
+        if self.jobs.get(&key).is_none_or(|job| job.hold().is_some()) {
             return false;
+        }
+        if self.begin_eviction(now, key, Some((code, subcode)), reason) {
+            return true;
+        }
+        if code == HELD_BY_USER {
+            self.log_eviction(now, key, reason);
         }
         let Some(acknowledgement) = self.stop(key) else {
             return false;
         };
-        if let Some(job) = self.jobs.get_mut(&key) {
-            job.state = State::Held { code, subcode };
-            job.holds = job.holds.saturating_add(1);
-            job.since = now;
-            job.reason = Some(reason.into());
-        }
-        self.persist_job(key);
-        let event = Event::Held {
-            reason,
-            code,
-            subcode,
-        };
-        self.log(now, key, event);
+        self.hold_ended(now, key, code, subcode, reason);
         self.out.then.extend(acknowledgement.map(Effect::Call));
         true
     }
@@ -223,20 +152,33 @@ impl Core {
         let Some(job) = self.jobs.get(&key) else {
             return false;
         };
-        if !matches!(job.state, State::Held { .. }) {
+        if job.hold().is_none() {
             return false;
         }
+        let has_run = job.running().is_some();
         self.log(now, key, Event::Released { reason });
-        self.make_idle(now, key, None);
+        if has_run {
+            self.cancel_hold(now, key);
+        } else {
+            self.make_idle(now, key, None);
+        }
         true
     }
 
     /// Ends the run of a job, which goes back to idle.
     pub(super) fn vacate(&mut self, now: Timestamp, key: JobKey, reason: &str) -> bool {
         let runs = |job: &super::job::Job| matches!(&job.state, State::Running(running) if running.ending.is_none());
-        if !self.jobs.get(&key).is_some_and(runs) || self.stop(key).is_none() {
+        if !self
+            .jobs
+            .get(&key)
+            .is_some_and(|job| runs(job) && job.hold().is_none())
+        {
             return false;
         }
+        if self.begin_eviction(now, key, None, reason) {
+            return true;
+        }
+        self.stop(key);
         self.log(now, key, Event::Evicted { reason });
         self.make_idle(now, key, Some(reason.into()));
         true
@@ -257,7 +199,7 @@ impl Core {
                 let task = running.run.task.clone();
                 let over = running.ending.is_some();
                 let agent = running.run.agent.clone();
-                job.last = Some(Box::new(running.run.clone()));
+                job.keep(&running);
                 self.tasks.remove(&task);
                 self.give_back(&running);
                 self.leave_nodes(key, &running);

@@ -20,9 +20,17 @@ pub(super) fn is_asked(spec: &JobSpec, exit: Exit) -> bool {
 
 /// A job whose output is the checkpoint of `spec`, in `folder`.
 pub(super) fn into(folder: &str, spec: JobSpec) -> JobSpec {
+    // After an eviction the output starts again, as in HTCondor.
+    let keeps_output = spec.checkpoint_exit_code.is_some();
+    let kept = |path: Option<String>, name| {
+        path.filter(|_| keeps_output)
+            .map(|_| format!("{folder}/{name}"))
+    };
     JobSpec {
-        output: spec.output.map(|_| format!("{folder}/stdout")),
-        error: spec.error.map(|_| format!("{folder}/stderr")),
+        output: kept(spec.output, "stdout"),
+        error: kept(spec.error, "stderr"),
+        executable: spec.executable,
+        transfer_executable: spec.transfer_executable,
         initial_dir: Some(format!("{folder}/{FILES}")),
         transfer_output: spec.checkpoint_files.or(spec.transfer_output),
         transfer_input: spec.transfer_input,
@@ -33,18 +41,25 @@ pub(super) fn into(folder: &str, spec: JobSpec) -> JobSpec {
 }
 
 impl Core {
-    /// All files of a checkpoint are here.
+    /// Makes the checkpoint whose files have all arrived the job's current one.
+    pub(super) fn adopt_checkpoint(&mut self, key: JobKey) {
+        if let (Some(access), Some(job)) = (self.access(key), self.jobs.get_mut(&key)) {
+            let earlier = access.checkpoint(key, job.checkpoints);
+            job.checkpoints += 1;
+            self.out.then.extend(earlier.map(Effect::Discard));
+        }
+    }
+
+    /// A run has exited with its checkpoint code, and its files are here.
     pub(super) fn on_checkpoint(&mut self, now: Timestamp, key: JobKey) {
-        let (Some(access), Some(job)) = (self.access(key), self.jobs.get_mut(&key)) else {
+        self.adopt_checkpoint(key);
+        let Some(job) = self.jobs.get_mut(&key) else {
             return;
         };
-        let earlier = access.checkpoint(key, job.checkpoints);
-        job.checkpoints += 1;
         // To its policies the next run is the same one.
         job.starts = job.starts.saturating_sub(1);
         let reason = format!("it goes on from its checkpoint {}", job.checkpoints);
         self.log(now, key, Event::Checkpointed);
         self.make_idle(now, key, Some(reason.into()));
-        self.out.then.extend(earlier.map(Effect::Discard));
     }
 }

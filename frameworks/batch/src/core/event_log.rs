@@ -1,12 +1,17 @@
 //! HTCondor's event log ("user log") as text: what `condor_wait`, DAGMan and the `JobEventLog`
 //! reader parse. Times are local, as HTCondor writes them by default.
 
+use std::borrow::Cow;
+
 use allotment_types::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::job::{Exit, JobKey};
 use super::kept::Access;
 use super::{Core, Record};
+
+/// Events are joined into records of about this many bytes.
+pub const TEXT_MAX: usize = 1024 * 1024 - 4096;
 
 /// One event.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -81,22 +86,82 @@ pub enum Event<'a> {
         /// In words.
         reason: &'a str,
     },
+    /// 006: the peak memory of a run has grown.
+    Memory {
+        /// In bytes.
+        peak: u64,
+    },
+    /// 008: text from the job.
+    Generic {
+        /// One line.
+        text: &'a str,
+    },
+    /// 033: the job set an attribute.
+    AttributeSet {
+        /// Which.
+        name: &'a str,
+        /// Its expression.
+        value: &'a str,
+    },
+    /// 035: a cluster with late materialization.
+    ClusterSubmitted {
+        /// The submitting host.
+        host: &'a str,
+    },
+    /// 036: its last job has left.
+    ClusterRemoved {
+        /// How many were materialized.
+        jobs: u32,
+        /// Whether those were all.
+        is_complete: bool,
+    },
+    /// 037.
+    FactoryPaused {
+        /// In words.
+        reason: &'a str,
+    },
+    /// 038.
+    FactoryResumed {
+        /// In words.
+        reason: &'a str,
+    },
 }
 
 impl Core {
+    /// The job's own event log.
+    fn own_log(&self, key: JobKey) -> Option<Cow<'_, str>> {
+        let edits = self.jobs.get(&key).and_then(|job| job.edits.as_deref());
+        match edits.and_then(|edits| edits.log.as_deref()) {
+            Some(log) => (!log.is_empty()).then_some(log.into()),
+            None => self.clusters.get(&key.cluster)?.log(key.proc),
+        }
+    }
+
+    /// Adds an event of a whole cluster to the logs of its first job.
+    pub(super) fn log_cluster(&mut self, now: Timestamp, cluster: u32, event: Event<'_>) {
+        self.log(now, JobKey { cluster, proc: 0 }, event);
+    }
+
     pub(super) fn has_log(&self, key: JobKey) -> bool {
         let cluster = self.clusters.get(&key.cluster);
         cluster.is_some_and(|cluster| {
-            cluster.log(key.proc).is_some() || cluster.template.dag_log.is_some()
+            self.own_log(key).is_some() || cluster.template.dag_log.is_some()
         })
     }
 
     /// Adds an event to the job's logs, durable with the rest of this step.
     pub(super) fn log(&mut self, now: Timestamp, key: JobKey, event: Event<'_>) {
+        let mut records = std::mem::take(&mut self.out.persist);
+        self.log_to(&mut records, now, key, event);
+        self.out.persist = records;
+    }
+
+    fn log_to(&self, records: &mut Vec<Record>, now: Timestamp, key: JobKey, event: Event<'_>) {
         let Some(cluster) = self.clusters.get(&key.cluster) else {
             return;
         };
-        let (template, own) = (&cluster.template, cluster.log(key.proc));
+        let own = self.own_log(key);
+        let (template, own) = (&cluster.template, own.as_deref());
         let spooled = own
             .and(template.spool.as_ref())
             .map(|_| Access::of(&self.settings.kept, key.cluster, template).log(key));
@@ -116,7 +181,8 @@ impl Core {
                 path: last,
                 text,
                 user: whose,
-            }) = self.out.persist.last_mut()
+            }) = records.last_mut()
+                && text.len() < TEXT_MAX
                 && last == path
                 && whose.as_ref() == user
             {
@@ -125,7 +191,7 @@ impl Core {
             }
             let (path, user, mut text) = (path.to_owned(), user.cloned(), String::new());
             write(&mut text, now, zone, key, event);
-            self.out.persist.push(Record::Log { path, text, user });
+            records.push(Record::Log { path, text, user });
         }
     }
 }
@@ -143,13 +209,21 @@ pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, even
         Event::Aborted { .. } => 9,
         Event::Held { .. } => 12,
         Event::Released { .. } => 13,
+        Event::Memory { .. } => 6,
+        Event::Generic { .. } => 8,
+        Event::AttributeSet { .. } => 33,
+        Event::ClusterSubmitted { .. } => 35,
+        Event::ClusterRemoved { .. } => 36,
+        Event::FactoryPaused { .. } => 37,
+        Event::FactoryResumed { .. } => 38,
     };
+    // Events from 035 on are about a whole cluster.
+    let proc = if number < 35 { job.proc.into() } else { -1_i64 };
     // Writing to a string does not fail.
     let _infallible = write!(
         out,
-        "{number:03} ({:03}.{:03}.000) {} ",
+        "{number:03} ({:03}.{proc:03}.000) {} ",
         job.cluster,
-        job.proc,
         clock(at, zone)
     );
     match event {
@@ -230,6 +304,45 @@ pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, even
         }
         Event::Released { reason } => {
             let _infallible = writeln!(out, "Job was released.\n\t{}", line(reason));
+        }
+        Event::Memory { peak } => {
+            let (kib, mib) = (peak.div_ceil(1024), peak.div_ceil(1 << 20));
+            let _infallible = writeln!(
+                out,
+                "Image size of job updated: {kib}\n\t{mib}  -  MemoryUsage of job (MB)\n\
+                 \t{kib}  -  ResidentSetSize of job (KB)"
+            );
+        }
+        Event::Generic { text } => {
+            let _infallible = writeln!(out, "{}", line(text));
+        }
+        Event::AttributeSet { name, value } => {
+            let (name, value) = (line(name), line(value));
+            let _infallible = writeln!(out, "Setting job attribute {name} to {value}");
+        }
+        Event::ClusterSubmitted { host } => {
+            let _infallible = writeln!(out, "Cluster submitted from host: <{}>", line(host));
+        }
+        Event::ClusterRemoved { jobs, is_complete } => {
+            let how = if is_complete {
+                "Complete"
+            } else {
+                "Incomplete"
+            };
+            let _infallible = writeln!(
+                out,
+                "Cluster removed\n\tMaterialized {jobs} jobs from 0 items.\t{how}"
+            );
+        }
+        Event::FactoryPaused { reason } => {
+            let _infallible = writeln!(
+                out,
+                "Job Materialization Paused\n\t{}\n\tPauseCode 1\n\tHoldCode 1",
+                line(reason)
+            );
+        }
+        Event::FactoryResumed { reason } => {
+            let _infallible = writeln!(out, "Job Materialization Resumed\n\t{}", line(reason));
         }
     }
     out.push_str("...\n");

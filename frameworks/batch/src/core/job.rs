@@ -1,5 +1,6 @@
 //! A cluster, a job, and what is true in each of its states.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -7,8 +8,11 @@ use allotment_framework_sdk::Call;
 use allotment_proto::allot::{FileTransfer, JobSpec};
 use allotment_types::{AgentId, Fixed, Name, Resources, TaskId, Timestamp};
 
+use super::eviction::Eviction;
 use super::limits::Share;
+use super::sharing::Direct;
 use crate::submit::spec;
+use crate::table::{self, Row, Table};
 
 /// `cluster.proc`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +43,8 @@ pub struct Cluster {
     /// Neighbouring jobs that differ from the template in the same way: the first number, and
     /// the changes.
     pub runs: Vec<(u32, Option<JobSpec>)>,
+    /// These replace `runs` for their jobs. In ascending order.
+    pub tables: Vec<Table>,
     /// How many jobs it was submitted with.
     pub total: u32,
     /// How many ended well.
@@ -50,26 +56,59 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// What job `proc` changes to the template.
-    fn changes(&self, proc: u32) -> Option<&JobSpec> {
+    fn row(&self, proc: u32) -> Option<Row<'_>> {
+        let at = self.tables.partition_point(|t| t.procs().end <= proc);
+        self.tables.get(at)?.row(proc)
+    }
+
+    fn run(&self, proc: u32) -> usize {
         let after = self.runs.partition_point(|(first, _)| *first <= proc);
-        self.runs.get(after.checked_sub(1)?)?.1.as_ref()
+        after.saturating_sub(1)
+    }
+
+    /// What job `proc` changes to the template. Its texts may hold the marks of a table.
+    fn changes(&self, proc: u32) -> Option<&JobSpec> {
+        match self.row(proc) {
+            Some(row) => Some(row.pattern),
+            None => self.runs.get(self.run(proc))?.1.as_ref(),
+        }
+    }
+
+    /// Jobs of the same variant request the same resources.
+    pub(super) fn variant(&self, proc: u32) -> (usize, usize, Option<usize>) {
+        let table = self.tables.partition_point(|t| t.procs().end <= proc);
+        (self.run(proc), table, self.row(proc).map(|row| row.index))
+    }
+
+    /// The template and all changes to it.
+    pub(super) fn descriptions(&self) -> impl Iterator<Item = &JobSpec> {
+        let changes = self.runs.iter().filter_map(|(_, spec)| spec.as_ref());
+        let patterns = self.tables.iter().flat_map(Table::patterns);
+        changes.chain(patterns).chain([&self.template])
     }
 
     /// The whole description of job `proc`.
     pub fn spec(&self, proc: u32) -> JobSpec {
-        spec::of_proc(&self.template, self.changes(proc), proc)
+        let mut spec = spec::of_proc(&self.template, self.changes(proc), proc);
+        if let Some(row) = self.row(proc) {
+            table::fill_spec(&mut spec, &row.words());
+        }
+        spec
     }
 
     /// Where job `proc` writes its events; `None`: nowhere.
-    pub fn log(&self, proc: u32) -> Option<&str> {
+    pub fn log(&self, proc: u32) -> Option<Cow<'_, str>> {
         let changed = self.changes(proc);
         if changed.is_some_and(|spec| spec.reset.contains(&8)) {
             return None;
         }
         let own = changed.and_then(|spec| spec.log.as_deref());
-        own.or(self.template.log.as_deref())
-            .filter(|log| !log.is_empty())
+        let log = own.or(self.template.log.as_deref());
+        let log = log.filter(|log| !log.is_empty())?;
+        Some(match own.and_then(|_| self.row(proc)) {
+            Some(row) => table::fill(log, &row.words()),
+            None => Cow::Borrowed(log),
+        })
     }
 
     /// The image that job `proc` runs from; `None`: from none.
@@ -255,6 +294,8 @@ pub struct Run {
     pub ports: Vec<u16>,
     /// Where its standard output and error go, when that depends on the machine.
     pub outputs: Vec<String>,
+    /// Which of the submitter's files it uses without a transfer.
+    pub direct: Direct,
 }
 
 /// What is true of a job in each state.
@@ -296,6 +337,10 @@ pub struct Running {
     pub transferred: bool,
     /// Node 0 has ended, and the others are to.
     pub closing: bool,
+    /// It was told to stop, and the queue waits for its end.
+    pub eviction: Option<Eviction>,
+    /// Its CPU time and peak memory so far, and when they were measured.
+    pub usage: Option<(Exit, Timestamp)>,
 }
 
 impl Running {
@@ -312,6 +357,8 @@ impl Running {
             nodes: Vec::new(),
             transferred: false,
             closing: false,
+            eviction: None,
+            usage: None,
         }
     }
 
@@ -431,6 +478,21 @@ impl Job {
         match &self.state {
             State::Running(running) => Some(running),
             State::Idle | State::Held { .. } => None,
+        }
+    }
+
+    /// Remembers a run that is over, and what it was measured to use.
+    pub(super) fn keep(&mut self, running: &Running) {
+        self.last = Some(Box::new(running.run.clone()));
+        self.exit = running.usage.map(|(usage, _)| usage).or(self.exit);
+    }
+
+    /// Its hold code and subcode. It counts as held while its run is stopped for a hold.
+    pub fn hold(&self) -> Option<(u32, u32)> {
+        match &self.state {
+            State::Idle => None,
+            State::Running(running) => running.eviction.as_ref()?.hold,
+            State::Held { code, subcode } => Some((*code, *subcode)),
         }
     }
 

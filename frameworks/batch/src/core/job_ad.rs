@@ -323,6 +323,8 @@ fn described(ad: &mut Writer<'_>, spec: &JobSpec) {
         "WhenToTransferOutput",
         if spec.output_on_success() {
             "ON_SUCCESS"
+        } else if spec.output_on_evict() {
+            "ON_EXIT_OR_EVICT"
         } else {
             "ON_EXIT"
         },

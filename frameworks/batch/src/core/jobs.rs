@@ -33,16 +33,23 @@ impl Jobs {
         self.len
     }
 
-    /// Takes all jobs of a cluster by their numbers; `None`: it has ended.
-    pub(super) fn add(&mut self, cluster: u32, all: Vec<Option<Job>>) {
-        self.len += all.iter().flatten().count();
-        self.clusters.insert(
-            cluster,
-            Procs {
-                first: 0,
-                all: all.into(),
-            },
-        );
+    /// Makes room for `more` jobs of a cluster, so that a large one does not grow by doubling.
+    pub(super) fn reserve(&mut self, cluster: u32, more: usize) {
+        if more > 0 {
+            let procs = self.clusters.entry(cluster).or_default();
+            procs.all.reserve_exact(more);
+        }
+    }
+
+    /// Adds a job with a higher number than all others of its cluster.
+    pub(super) fn push(&mut self, key: JobKey, job: Job) {
+        let procs = self.clusters.entry(key.cluster).or_default();
+        if procs.all.is_empty() {
+            procs.first = key.proc;
+        }
+        procs.all.resize((key.proc - procs.first) as usize, None);
+        procs.all.push_back(Some(job));
+        self.len += 1;
     }
 
     pub(super) fn get(&self, key: &JobKey) -> Option<&Job> {

@@ -101,6 +101,7 @@ pub fn inputs(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
         .flat_map(|list| &mut list.items);
     let program = spec.executable.as_mut().filter(|_| travels);
     listed
+        .chain(spec.java.iter_mut().flat_map(|java| &mut java.jar_files))
         .chain(program)
         .chain(&mut spec.input)
         .filter(|path| path.starts_with('/'))

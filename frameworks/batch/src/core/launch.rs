@@ -11,9 +11,10 @@ use prost::Message as _;
 use super::ads::{self, Facts};
 use super::job::file_transfer;
 use super::outcome::is_inside;
-use super::{container, plugins};
+use super::sharing::{Direct, is_proxy};
+use super::{container, plugins, shell};
 
-/// What the executable is called in the sandbox, as in HTCondor.
+/// What the executable is called in the sandbox if its own name is taken.
 pub(super) const EXECUTABLE: &str = "condor_exec.exe";
 /// What the standard input is called in the sandbox.
 pub(super) const STDIN: &str = "_condor_stdin";
@@ -46,7 +47,7 @@ const THREADS: [&str; 12] = [
 /// Whether a variable tells a job about its own run.
 pub(crate) fn is_of_run(name: &str) -> bool {
     THREADS.contains(&name)
-        || name == "TMPDIR"
+        || matches!(name, "TMPDIR" | "TMP" | "TEMP")
         || name.starts_with("_CONDOR_")
         || name.starts_with("MESOS_")
 }
@@ -72,6 +73,20 @@ pub(super) struct Program {
     pub(super) ads: Option<[String; 2]>,
     /// Where it starts, when that is not its sandbox.
     pub(super) folder: Option<String>,
+    /// Standard error goes to standard output.
+    pub(super) merges_stderr: bool,
+}
+
+/// What a transferred executable is called in the sandbox.
+pub(super) fn executable_name(spec: &JobSpec) -> &str {
+    let (path, name) = (spec.executable(), base_name(spec.executable()));
+    let mut inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
+    let is_taken = inputs.any(|input| input != path && base_name(input) == name);
+    if is_taken || super::outcome::ours(name) {
+        EXECUTABLE
+    } else {
+        name
+    }
 }
 
 /// The task that runs a job on `offer`, whose agent sees this machine's files when it is `near`.
@@ -79,14 +94,14 @@ pub(super) fn build(
     id: TaskId,
     spec: &JobSpec,
     offer: &Offer,
-    near: bool,
+    (near, direct): (bool, Direct),
     facts: &Facts<'_>,
+    is_resumed: bool,
 ) -> Task {
-    let mode = file_transfer(spec);
-    let copies = mode != FileTransfer::No;
+    let copies = !direct.directory;
     let image = spec.container.as_ref();
     // Under an image the machine's files are out of sight.
-    let in_place = near && mode == FileTransfer::IfNeeded && image.is_none();
+    let in_place = near && file_transfer(spec) == FileTransfer::IfNeeded && image.is_none();
     let executable = spec.executable.as_deref().unwrap_or_default();
     let mut uris = Vec::new();
     let fetch = |path: &str, executable: bool, name: &str| Uri {
@@ -105,16 +120,17 @@ pub(super) fn build(
     let path = if is_there || executable.is_empty() {
         executable.to_owned()
     } else {
-        uris.push(fetch(executable, true, EXECUTABLE));
+        let name = executable_name(spec);
+        uris.push(fetch(executable, true, name));
         match image {
             // An entrypoint may go elsewhere before it starts its arguments.
-            Some(image) => format!("{}/{EXECUTABLE}", container::scratch(image)),
-            None => format!("./{EXECUTABLE}"),
+            Some(image) => format!("{}/{name}", container::scratch(image)),
+            None => format!("./{name}"),
         }
     };
     let inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
     let mut has_inputs = false;
-    for path in inputs.filter(|_| copies) {
+    for path in inputs.filter(|path| copies || is_proxy(spec, path)) {
         has_inputs = true;
         let relative = path
             .strip_prefix(spec.initial_dir().trim_end_matches('/'))
@@ -122,6 +138,8 @@ pub(super) fn build(
         match relative
             .filter(|name| spec.preserve_paths() && is_inside(name) && !path.ends_with('/'))
         {
+            Some(name) if name.contains('/') => uris.push(fetch(path, false, name)),
+            _ if !is_there && path == executable => {}
             Some(name) => uris.push(fetch(path, false, name)),
             None if plugins::fetcher(spec, path).is_some() => {}
             None => uris.push(fetch(path, false, base_name(path))),
@@ -166,6 +184,7 @@ pub(super) fn build(
         stdin,
         ads,
         folder: (!copies).then(|| spec.initial_dir.clone().unwrap_or_default()),
+        merges_stderr: !spec.output().is_empty() && spec.output == spec.error,
     };
     if copies && spec.plugins.is_some() {
         plugins::wrap(spec, &mut program);
@@ -178,7 +197,18 @@ pub(super) fn build(
     };
     let command = match image {
         Some(image) => container::command(image, program, facts.ports),
-        None => plain(program, has_inputs, &short_name(&id, facts), &mut env),
+        None => {
+            let setup = shell::Setup {
+                has_inputs,
+                link: &short_name(&id, facts),
+                outputs: [
+                    direct.output.then(|| spec.output()),
+                    direct.error.then(|| spec.error()),
+                ],
+                appends: is_resumed && spec.checkpoint_exit_code.is_some(),
+            };
+            shell::command(program, &setup, &mut env)
+        }
     };
     let name = match &*facts.cluster.batch_name {
         "" => facts.key.to_string(),
@@ -197,17 +227,7 @@ pub(super) fn build(
     }
 }
 
-/// Makes `TMPDIR` a short link to the sandbox, whose own path is longer than the 107 bytes that the name of a
-/// Unix socket may have: Python's `multiprocessing` fails there. Where the link cannot be made safely, the
-/// path stays. One run in 256 removes the links of sandboxes that are gone.
-const SHORTEN: &str = "{ _condor_links=${_CONDOR_LINK%/*}; \
-    [ -d $_condor_links ] || /bin/mkdir -m 700 $_condor_links; \
-    if [ -O $_condor_links ] && [ ! -L $_condor_links ]; then \
-    /bin/ln -sn \"$TMPDIR\" $_CONDOR_LINK && TMPDIR=$_CONDOR_LINK; \
-    case $_CONDOR_LINK in *00) /usr/bin/find $_condor_links -maxdepth 1 -xtype l -delete;; esac; \
-    fi; } 2> /dev/null; unset _CONDOR_LINK; ";
-
-/// That link, in a folder of the job's user.
+/// The short link for `TMPDIR`, in a folder of the job's user.
 fn short_name(id: &TaskId, facts: &Facts<'_>) -> String {
     let queues = || {
         facts
@@ -224,64 +244,6 @@ fn short_name(id: &TaskId, facts: &Facts<'_>) -> String {
     format!("/var/tmp/allot-{uid}/{id}")
 }
 
-/// A program among those of the agent's machine.
-fn plain(
-    program: Program,
-    has_inputs: bool,
-    short_name: &str,
-    env: &mut BTreeMap<String, String>,
-) -> Command {
-    // What only a shell can do: leave notes in the sandbox, start elsewhere, read from a file.
-    let mut script = String::new();
-    if has_inputs {
-        script.push_str(&format!(
-            "for a in {ARCHIVE}*; do [ -f \"$a\" ] && rm -f \"$a\"; done; "
-        ));
-    }
-    if let Some([job, machine]) = program.ads {
-        // Not worth a process for a tool of the system that is given nothing to run.
-        let is_bare = program.arguments.is_empty()
-            && program.stdin.is_none()
-            && ["/bin/", "/usr/bin/"]
-                .iter()
-                .any(|folder| program.path.starts_with(folder));
-        if !is_bare && env.get("TMPDIR") == env.get("_CONDOR_SCRATCH_DIR") {
-            script.push_str(SHORTEN);
-            env.insert("_CONDOR_LINK".to_owned(), short_name.to_owned());
-        }
-        script.push_str(&format!(
-            "{{ printf %s \"$_CONDOR_ADS_MACHINE\" > {MACHINE_AD}; \
-             printf %s \"$_CONDOR_ADS_JOB\" > {JOB_AD}; }} 2> /dev/null; \
-             unset _CONDOR_ADS_MACHINE _CONDOR_ADS_JOB; "
-        ));
-        env.insert("_CONDOR_ADS_JOB".to_owned(), job);
-        env.insert("_CONDOR_ADS_MACHINE".to_owned(), machine);
-    }
-    if let Some(folder) = program.folder {
-        script.push_str("cd -- \"$_CONDOR_JOB_IWD\" || exit 1; ");
-        env.insert("_CONDOR_JOB_IWD".to_owned(), folder);
-    }
-    let redirect = if let Some(stdin) = program.stdin {
-        env.insert("_CONDOR_STDIN".to_owned(), stdin);
-        " < \"$_CONDOR_STDIN\""
-    } else {
-        ""
-    };
-    if script.is_empty() && redirect.is_empty() {
-        return Command::Exec {
-            program: program.path,
-            arguments: program.arguments,
-        };
-    }
-    let script = format!("{script}exec \"$0\" \"$@\"{redirect}");
-    let mut line = vec!["-c".to_owned(), script, program.path];
-    line.extend(program.arguments);
-    Command::Exec {
-        program: "/bin/sh".to_owned(),
-        arguments: line,
-    }
-}
-
 /// What every job finds in its environment.
 fn variables(cpus_milli: u64, image: Option<&JobContainer>) -> BTreeMap<String, String> {
     // Only the agent knows where the sandbox is, and writes it in the place of this name.
@@ -294,7 +256,10 @@ fn variables(cpus_milli: u64, image: Option<&JobContainer>) -> BTreeMap<String, 
         .collect();
     for (name, value) in [
         ("BATCH_SYSTEM", "HTCondor"),
+        ("TEMP", scratch),
+        ("TMP", scratch),
         ("TMPDIR", scratch),
+        ("_CONDOR_JOB_IWD", scratch),
         ("_CONDOR_SCRATCH_DIR", scratch),
         ("_CONDOR_SLOT", "slot1"),
     ] {

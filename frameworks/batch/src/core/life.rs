@@ -15,7 +15,7 @@ use super::meaning::{Meaning, codes, meaning};
 use super::outcome::bytes;
 use super::policies::{Verdict, may_stay};
 use super::record::{Record, StoredEnd};
-use super::{Core, Effect, Ended, TransferProblem, checkpoints};
+use super::{Core, Effect, Ended, TransferProblem, checkpoints, shell};
 
 /// A launch that nobody has heard of for this long is asked about: messages to an agent that is
 /// just being lost can vanish.
@@ -43,10 +43,11 @@ impl Core {
         self.reconcile_pause = ASK_AGAIN_AFTER;
         self.reconcile_at = now + ASK_AGAIN_AFTER;
         self.gathering.offers.clear();
-        let mut running = Vec::new();
+        let (mut running, mut evicted) = (Vec::new(), Vec::new());
         for key in self.tasks.values().collect::<BTreeSet<_>>() {
             if let Some(job) = self.jobs.get_mut(key).and_then(Job::running_mut) {
                 job.heard = false;
+                evicted.extend(job.eviction.map(|_| *key));
                 job.nodes.iter_mut().for_each(|node| node.heard = false);
                 running.extend(
                     job.runs()
@@ -54,6 +55,7 @@ impl Core {
                 );
             }
         }
+        evicted.into_iter().for_each(|key| self.kill_run(key));
         if !running.is_empty() {
             self.call(Call::Reconcile(running));
         }
@@ -132,7 +134,27 @@ impl Core {
         }
         let image = self.clusters.get(&key.cluster);
         let image = image.and_then(|cluster| cluster.image(key.proc));
-        match meaning(&update, image) {
+        let (is_evicted, has_started) = (running.eviction.is_some(), running.run.started.is_some());
+        let meaning = match meaning(&update, image) {
+            // Whoever killed it, it had its grace period to save its state.
+            Meaning::Lost(reason)
+                if update.state == TaskState::TaskKilled
+                    && has_started
+                    && self.saves_on_eviction(key) =>
+            {
+                if !is_evicted {
+                    self.log_eviction(now, key, &reason);
+                    self.mark_evicted(now, key, None, &reason);
+                }
+                Meaning::Exited(Exit::default(), None)
+            }
+            Meaning::Hold(_, _, reason) if is_evicted => Meaning::Lost(reason),
+            meaning => meaning,
+        };
+        let Some(running) = self.jobs.get_mut(&key).and_then(Job::running_mut) else {
+            return;
+        };
+        match meaning {
             Meaning::Alive => {}
             // Its agent says so again, so nothing of this is worth a write.
             Meaning::Waits(what) => running.waits_for = Some(what.into()),
@@ -227,10 +249,13 @@ impl Core {
         }
         running.run.started = Some(now);
         running.waits_for = None;
+        let is_evicted = running.eviction.is_some();
         let (host, url) = (running.run.host.clone(), running.run.agent_url.clone());
         let is_parallel = job.size.nodes > 0;
         // Without an event log nothing of this is worth a write: the launch is recorded.
-        if self.has_log(key) {
+        if is_evicted {
+            self.persist_job(key);
+        } else if self.has_log(key) {
             self.persist_job(key);
             if is_parallel {
                 self.log(now, key, Event::NodeExecuting { node: 0, url: &url });
@@ -250,6 +275,20 @@ impl Core {
         ending: Ending,
         sandbox: Option<SandboxSummary>,
     ) {
+        let failure = sandbox.as_ref().and_then(shell::failure);
+        if let Some((failure, (job, cluster))) =
+            failure.zip(self.jobs.get(&key).zip(self.clusters.get(&key.cluster)))
+            && let Some(running) = job.running().filter(|it| it.eviction.is_none())
+        {
+            let (code, reason) =
+                shell::hold_for(failure, &job.spec(key, cluster), &running.run.host);
+            self.leave_run(key);
+            self.hold_ended(now, key, code, failure.1, &reason);
+            return self
+                .out
+                .then
+                .extend(ending.acknowledgement.map(Effect::Call));
+        }
         // A short run may end before it was ever seen running.
         self.on_started(now, key);
         let running = self.jobs.get(&key).and_then(Job::running);
@@ -342,6 +381,9 @@ impl Core {
         let State::Running(running) = &mut job.state else {
             return;
         };
+        if running.eviction.is_some() {
+            return self.finish(now, key);
+        }
         let Some(ending) = &mut running.ending else {
             return;
         };
@@ -408,14 +450,24 @@ impl Core {
         let Some(running) = self.leave_run(key) else {
             return;
         };
+        if running.eviction.is_some() && self.saves_on_eviction(key) {
+            self.adopt_checkpoint(key);
+        }
+        let was_evicted = self.end_eviction(now, key, &running);
         let Some(ending) = running.ending else {
             return;
         };
+        if was_evicted {
+            return self
+                .out
+                .then
+                .extend(ending.acknowledgement.map(Effect::Call));
+        }
         let exit = ending.exit;
-        let Some(cluster) = self.clusters.get(&key.cluster) else {
+        let Some((job, cluster)) = self.jobs.get(&key).zip(self.clusters.get(&key.cluster)) else {
             return;
         };
-        let spec = cluster.spec(key.proc);
+        let spec = job.spec(key, cluster);
         if checkpoints::is_asked(&spec, exit) {
             self.on_checkpoint(now, key);
             return self
@@ -469,11 +521,15 @@ impl Core {
         let Some(running) = self.leave_run(key) else {
             return;
         };
+        let was_evicted = self.end_eviction(now, key, &running);
         if let Some(ending) = running.ending {
             // It had ended; its output is out of reach now, and so is its acknowledgement.
             self.out
                 .then
                 .extend(ending.acknowledgement.map(Effect::Call));
+        }
+        if was_evicted {
+            return;
         }
         self.counts.lost += 1;
         if running.run.started.is_some() {
@@ -519,7 +575,7 @@ impl Core {
         };
         let stored = StoredEnd {
             sequence: self.next_sequence,
-            left: !removed && may_stay(&cluster.spec(key.proc)),
+            left: !removed && may_stay(&job.spec(key, cluster)),
             removed,
             success,
             at: now.as_nanos(),
@@ -543,10 +599,8 @@ impl Core {
             self.counts.completed += 1;
             self.counts.failed += u64::from(!success);
         }
-        if cluster.completed + cluster.failed + cluster.removed >= cluster.total {
-            self.clusters.remove(&key.cluster);
-            self.out.persist.push(Record::ClusterEnded(key.cluster));
-        }
+        self.note_for_factory(key);
+        self.close_if_done(now, key.cluster);
         self.out.then.push(Effect::Ended(Ended {
             job: key,
             success,
@@ -554,6 +608,16 @@ impl Core {
             exit_code: job.exit.and_then(|exit| exit.code),
             exit_signal: job.exit.and_then(|exit| exit.signal),
         }));
+    }
+
+    /// Forgets a cluster once all its jobs have ended.
+    pub(super) fn close_if_done(&mut self, now: Timestamp, id: u32) {
+        let cluster = self.clusters.get(&id);
+        if cluster.is_some_and(|it| it.completed + it.failed + it.removed >= it.total) {
+            self.end_factory(now, id);
+            self.clusters.remove(&id);
+            self.out.persist.push(Record::ClusterEnded(id));
+        }
     }
 }
 

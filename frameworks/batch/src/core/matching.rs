@@ -20,7 +20,10 @@ use super::job::{JobKey, Node, Run, Running, Size, State};
 use super::kept::{self, Access};
 use super::record::Record;
 use super::room::Room;
-use super::{Answer, Core, Effect, Refusal, Ticket, checkpoints, job_ad, launch, machine_macros};
+use super::submit::check_spec;
+use super::{
+    Answer, Core, Effect, Refusal, Ticket, checkpoints, java, job_ad, launch, machine_macros,
+};
 use crate::submit::spec;
 
 /// HTCondor's HoldReasonCode for expressions without a value.
@@ -283,6 +286,9 @@ impl Core {
         let found = self.jobs.get(&key).zip(self.clusters.get(&key.cluster));
         let (job, cluster) = found.ok_or("it has left the queue")?;
         let mut spec = spec::of_node(job.spec(key, cluster), seat.node);
+        if !cluster.tables.is_empty() {
+            check_spec(&spec)?;
+        }
         let mut outputs = Vec::new();
         if spec.machine_macros() {
             let own = job_ad::of(&self.view(key, job, cluster), now.as_secs_f64());
@@ -296,6 +302,10 @@ impl Core {
         if cluster.template.spool.is_some() {
             kept::read_from(&mut spec, &access.inputs());
         }
+        let near = self.shares_files(offer);
+        let direct = self.settings.sharing.direct(&spec, offer, near);
+        java::as_command(&mut spec, direct.directory);
+        let is_resumed = job.checkpoints > 0;
         if let Some(folder) = access.checkpoint(key, job.checkpoints) {
             let inputs = &mut spec.transfer_input.get_or_insert_default().items;
             inputs.push(format!("{folder}/{}/", checkpoints::FILES));
@@ -318,7 +328,7 @@ impl Core {
             node: seat.node,
             hosts: seat.hosts,
         };
-        let mut task = launch::build(id, &spec, offer, self.shares_files(offer), &facts);
+        let mut task = launch::build(id, &spec, offer, (near, direct), &facts, is_resumed);
         if let Some(others) = self.autoclusters.others(seat.size) {
             task.resources.add(others);
         }
@@ -334,6 +344,7 @@ impl Core {
             started: None,
             ports: seat.ports,
             outputs,
+            direct,
         };
         Ok((task, run))
     }
@@ -380,7 +391,7 @@ impl Core {
         let State::Running(running) = std::mem::replace(&mut job.state, State::Idle) else {
             return None;
         };
-        job.last = Some(Box::new(running.run.clone()));
+        job.keep(&running);
         self.tasks.remove(&running.run.task);
         self.give_back(&running);
         self.leave_nodes(key, &running);

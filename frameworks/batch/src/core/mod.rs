@@ -12,6 +12,9 @@
 //! - `submit`, `actions`, `matching`, `life`, `absence`: the handlers, one file per kind of input;
 //!   `launch` makes a task of a job, `container` its container and `ads` its notes, `meaning` reads
 //!   status updates.
+//! - [`sharing`]: initial directory or sandbox; `shell`: the script around a job; `java`: its universe.
+//! - [`factory`]: late materialization; `edits`: changes to submitted jobs; [`chirp`]: by the job itself.
+//! - [`eviction`]: runs whose end is waited for; [`usage`]: what running jobs use.
 //! - `demand`: idle jobs as the master is told of them; `teams`: the role of an accounting group.
 //! - `unreachable`: the grace period of runs on unreachable agents.
 //! - `jobs`: all unfinished ones; `room`: what is left of an offer.
@@ -31,11 +34,16 @@ mod ads;
 mod asking;
 mod autoclusters;
 pub mod checkpoints;
+pub mod chirp;
 pub(crate) mod container;
 mod demand;
+pub(crate) mod edits;
 pub mod event_log;
+pub mod eviction;
+pub mod factory;
 mod gathering;
 pub mod idle;
+pub(crate) mod java;
 pub mod job;
 pub mod job_ad;
 mod jobs;
@@ -52,9 +60,12 @@ pub mod plugins;
 mod policies;
 pub mod record;
 mod room;
+pub mod sharing;
+mod shell;
 mod submit;
 mod teams;
 mod unreachable;
+pub mod usage;
 pub mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,6 +126,8 @@ pub struct Settings {
     pub maps: allotment_classads::UserMaps,
     /// How long a run on an unreachable agent is kept before its job runs again.
     pub unreachable_grace: Duration,
+    /// Which agents see the queue's files.
+    pub sharing: sharing::Sharing,
 }
 
 /// What happens to the queue.
@@ -163,6 +176,17 @@ pub enum Input {
         /// The fields that are set.
         changes: Box<JobSpec>,
     },
+    /// A running job asks for a change.
+    Chirp {
+        /// Who waits for the answer.
+        ticket: Ticket,
+        /// Its run.
+        task: TaskId,
+        /// The change.
+        chirp: chirp::Chirp,
+    },
+    /// Runs were measured.
+    Measured(Vec<usage::Sample>),
     /// Completed jobs are to be left in the queue no longer.
     Dismiss {
         /// Who waits for the answer.
@@ -259,6 +283,8 @@ pub enum Effect {
     Transfer(Box<Transfer>),
     /// A job left the queue.
     Ended(Ended),
+    /// These jobs of a cluster were removed before they were materialized.
+    Dropped(u32, std::ops::Range<u32>),
     /// A run is over; nobody fetches its input any more.
     RunOver(TaskId),
     /// Nobody needs this folder of kept files any more.
@@ -399,6 +425,7 @@ pub struct Core {
     nonces: Random,
     clusters: BTreeMap<u32, Cluster>,
     jobs: Jobs,
+    factories: factory::Factories,
     /// The job of every current run.
     tasks: BTreeMap<TaskId, JobKey>,
     idle: Idle,
@@ -446,6 +473,7 @@ impl Core {
             next_sequence: durable.next_sequence,
             clusters: BTreeMap::new(),
             jobs: Jobs::default(),
+            factories: factory::Factories::default(),
             gathering: Gathering::default(),
             lingering: BTreeMap::new(),
             unreachable: BTreeMap::new(),
@@ -482,6 +510,15 @@ impl Core {
                 selection,
                 changes,
             } => self.on_edit(ticket, &selection, *changes),
+            Input::Chirp {
+                ticket,
+                task,
+                chirp,
+            } => {
+                let answer = self.on_chirp(now, &task, &chirp);
+                self.reply(ticket, answer.unwrap_or_else(Answer::Refused));
+            }
+            Input::Measured(samples) => samples.iter().for_each(|it| self.on_measured(now, it)),
             Input::SetAccount { ticket, request } => self.on_set_account(ticket, &request),
             Input::Subscribed(framework) => self.on_subscribed(now, framework),
             Input::Dismiss { ticket, jobs } => self.on_dismiss(ticket, jobs),
@@ -506,6 +543,7 @@ impl Core {
             Input::Update(update) => self.receive_update(now, update),
             Input::Transferred { task, outcome } => self.on_transferred(now, &task, outcome),
         }
+        self.materialize(now);
         self.ask();
         std::mem::take(&mut self.out)
     }
@@ -538,7 +576,7 @@ impl Core {
 
     /// Whether every job has ended.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.clusters.is_empty()
     }
 
     /// Unfinished jobs that wait for an offer.

@@ -1,9 +1,11 @@
 //! What of a run is transferred, and where to.
 
+use std::path::Path;
+
 use allotment_proto::allot::{FileTransfer, JobSpec, SandboxEntry, SandboxSummary};
 
 use super::job::{Exit, JobKey, Run, file_transfer};
-use super::launch::{ARCHIVE, EXECUTABLE, JOB_AD, MACHINE_AD, STDIN, base_name};
+use super::launch::{ARCHIVE, EXECUTABLE, JOB_AD, MACHINE_AD, STDIN, base_name, executable_name};
 use super::life::is_success;
 use super::{Core, Transfer, TransferFile, checkpoints, kept, plugins};
 use crate::submit::spec;
@@ -19,6 +21,8 @@ pub struct Wanted {
     pub remaps: Vec<(String, String)>,
     /// Named files keep the folders that they have in the sandbox.
     pub preserve_paths: bool,
+    /// The job's executable in the sandbox. It comes back only if it is named.
+    pub executable: Option<String>,
 }
 
 impl Wanted {
@@ -72,10 +76,25 @@ impl Core {
         {
             *place = place.as_ref().map(|_| filled.clone());
         }
+        if run.direct.directory {
+            spec.set_file_transfer(FileTransfer::No);
+            spec.plugins = None;
+        } else {
+            remap_standard(&mut spec);
+        }
+        spec.output.take_if(|_| run.direct.output);
+        spec.error.take_if(|_| run.direct.error);
+        let is_evicted = job.running().is_some_and(|it| it.eviction.is_some());
+        if is_evicted && !spec.output_on_evict() {
+            return None;
+        }
+        if is_evicted {
+            spec.checkpoint_files = None;
+        }
         if cluster.template.spool.is_some() {
             kept::write_to(&mut spec, &access.outputs(key));
         }
-        let checkpoint = checkpoints::is_asked(&spec, exit)
+        let checkpoint = (is_evicted || checkpoints::is_asked(&spec, exit))
             .then(|| access.checkpoint(key, job.checkpoints + 1))
             .flatten();
         if let Some(folder) = &checkpoint {
@@ -97,6 +116,28 @@ impl Core {
                 access,
             })
         })
+    }
+}
+
+/// Applies remaps that name `output` or `error`, as written or by HTCondor's name in the sandbox.
+fn remap_standard(spec: &mut JobSpec) {
+    let folder = Path::new(spec.initial_dir.as_deref().unwrap_or_default());
+    let is_one_file = spec.output == spec.error;
+    let error = if is_one_file {
+        "_condor_stdout"
+    } else {
+        "_condor_stderr"
+    };
+    for (path, name) in [
+        (&mut spec.output, "_condor_stdout"),
+        (&mut spec.error, error),
+    ] {
+        let Some(path) = path else { continue };
+        let mut remaps = spec.output_remaps.iter().flat_map(|list| &list.items);
+        let remap = remaps.find(|it| it.name == name || folder.join(&it.name) == Path::new(path));
+        if let Some(remap) = remap.filter(|remap| remap.value.starts_with('/')) {
+            path.clone_from(&remap.value);
+        }
     }
 }
 
@@ -153,6 +194,8 @@ fn wanted(spec: &JobSpec, sandbox: Option<&SandboxSummary>) -> Option<Wanted> {
     let remaps = spec.output_remaps.iter().flat_map(|list| &list.items);
     Some(Wanted {
         preserve_paths: spec.preserve_paths(),
+        executable: (spec.transfer_executable != Some(false))
+            .then(|| executable_name(spec).to_owned()),
         remaps: remaps
             .map(|remap| (remap.name.clone(), remap.value.clone()))
             .collect(),
@@ -171,12 +214,13 @@ pub(super) fn bytes(files: &[TransferFile], wanted: Option<&Wanted>, left: &Sand
     let new = left
         .files
         .iter()
-        .filter(|file| !ours(&file.name) && !inputs.contains(&file.name));
+        .filter(|file| !ours(&file.name) && !inputs.contains(&file.name))
+        .filter(|file| wanted.and_then(|it| it.executable.as_ref()) != Some(&file.name));
     standard + new.map(|file| file.size_bytes).sum::<u64>()
 }
 
 /// What the queue itself put into the sandbox.
-fn ours(name: &str) -> bool {
+pub(super) fn ours(name: &str) -> bool {
     ["stdout", "stderr", EXECUTABLE, STDIN, JOB_AD, MACHINE_AD].contains(&name)
         || name.starts_with(ARCHIVE)
         || name.starts_with(plugins::NOTES)

@@ -50,6 +50,13 @@ fn said<'a>(spec: &'a JobSpec, name: &str) -> Option<&'a str> {
         .map(|policy| policy.value.as_str())
 }
 
+/// HTCondor's text for a policy that applies.
+fn is_true(spec: &JobSpec, name: &str) -> String {
+    let said = said(spec, name).unwrap_or_default();
+    let said = (said.parse::<Expression>()).map_or_else(|_| said.to_owned(), |e| e.to_string());
+    format!("The job attribute {name} expression '{said}' evaluated to TRUE")
+}
+
 fn is_periodic(spec: &JobSpec) -> bool {
     let all = spec.policies.iter().flat_map(|list| &list.items);
     let periodic = |name: &str| name.starts_with("Periodic") || name.starts_with("Allowed");
@@ -82,10 +89,7 @@ impl Judge<'_> {
     fn held_by(&self, name: &str) -> Verdict {
         let reason = match self.worth(&format!("{name}Reason")) {
             Some(Value::Text(text)) if !text.is_empty() => text.to_string(),
-            _ => format!(
-                "the job's {name} expression `{}` is true",
-                said(self.spec, name).unwrap_or_default()
-            ),
+            _ => is_true(self.spec, name),
         };
         let subcode = self.number(&format!("{name}SubCode")).unwrap_or(0);
         Verdict::Hold(BY_POLICY, subcode, reason)
@@ -226,17 +230,16 @@ impl Core {
         job.edits = Some(Box::new(edits));
     }
 
-    /// Notes a cluster whose jobs have to be looked at.
-    pub(super) fn look_after(&mut self, id: u32) {
-        let is_periodic = self.clusters.get(&id).is_some_and(|cluster| {
-            let changes = cluster.runs.iter().filter_map(|(_, spec)| spec.as_ref());
-            std::iter::once(&cluster.template)
-                .chain(changes)
-                .any(is_periodic)
-        });
-        if is_periodic {
+    /// Notes that a cluster's jobs have to be looked at, if any of `specs` has a periodic policy.
+    pub(super) fn look_after<'a>(&mut self, id: u32, specs: impl IntoIterator<Item = &'a JobSpec>) {
+        if specs.into_iter().any(is_periodic) {
             self.rounds.clusters.insert(id);
         }
+    }
+
+    /// Whether jobs of a cluster have periodic policies.
+    pub(super) fn is_looked_after(&self, id: u32) -> bool {
+        self.rounds.clusters.contains(&id)
     }
 
     /// When jobs are to be looked at next.
@@ -277,7 +280,7 @@ impl Core {
         self.rounds.clusters.retain(|id| clusters.contains_key(id));
     }
 
-    fn look_at(&mut self, now: Timestamp, key: JobKey) {
+    pub(super) fn look_at(&mut self, now: Timestamp, key: JobKey) {
         let (Some(job), Some(cluster)) = (self.jobs.get(&key), self.clusters.get(&key.cluster))
         else {
             return;
@@ -288,7 +291,9 @@ impl Core {
         }
         let (held, runs) = match &job.state {
             State::Held { code, .. } => (Some(*code), None),
-            State::Running(running) if running.ending.is_some() => return,
+            State::Running(running) if running.ending.is_some() || running.eviction.is_some() => {
+                return;
+            }
             State::Running(running) => (None, Some(running.run.launched)),
             State::Idle => (None, None),
         };
@@ -296,17 +301,13 @@ impl Core {
             return;
         };
         if judge.holds("PeriodicRemove") {
-            let said = said(&spec, "PeriodicRemove").unwrap_or_default();
-            let reason = format!("the job's PeriodicRemove expression `{said}` is true");
-            self.remove(now, key, &reason);
+            self.remove(now, key, &is_true(&spec, "PeriodicRemove"));
             return;
         }
         if let Some(code) = held {
             // Whoever held a job himself will release it himself.
             if ![BY_USER, HELD_AT_SUBMISSION].contains(&code) && judge.holds("PeriodicRelease") {
-                let said = said(&spec, "PeriodicRelease").unwrap_or_default();
-                let reason = format!("the job's PeriodicRelease expression `{said}` is true");
-                self.release(now, key, &reason);
+                self.release(now, key, &is_true(&spec, "PeriodicRelease"));
             }
             return;
         }

@@ -6,12 +6,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use allotment_proto::allot::{JobSpec, JobUser};
+use allotment_proto::allot::{JobSpec, JobTable, JobUser};
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
 use super::Core;
 use super::accounts::StoredAccount;
+use super::eviction::Eviction;
+use super::factory::StoredFactory;
 use super::job::{Cluster, Exit, Job, JobKey, Node, NodeState, Run, Running, State};
+use super::sharing::Direct;
+use crate::table::Table;
 
 /// HTCondor's code for jobs that were submitted held.
 pub(super) const HELD_AT_SUBMISSION: u32 = 15;
@@ -25,6 +29,8 @@ pub enum Record {
     Framework(Option<FrameworkId>),
     /// A new cluster.
     Cluster(u32, Box<StoredCluster>),
+    /// How far a cluster's jobs are materialized. It goes when the cluster ends.
+    Factory(u32, Box<StoredFactory>),
     /// The state of an unfinished job.
     Job(JobKey, Box<StoredJob>),
     /// The job has ended: its state goes, its end comes into the history.
@@ -67,6 +73,9 @@ pub struct StoredCluster {
     /// How many jobs.
     #[prost(uint32, tag = "6")]
     pub total: u32,
+    /// These replace `runs` for their jobs.
+    #[prost(message, repeated, tag = "7")]
+    pub tables: Vec<JobTable>,
 }
 
 /// What the jobs from `first` on change to the template.
@@ -125,6 +134,9 @@ pub struct StoredJob {
     /// How often it was held.
     #[prost(uint32, tag = "14")]
     pub holds: u32,
+    /// Its run is being stopped for `reason`, and it is then held if it has a `hold_code`.
+    #[prost(bool, tag = "15")]
+    pub evicting: bool,
 }
 
 /// How a run ended.
@@ -177,6 +189,9 @@ pub struct StoredRun {
     /// Where its standard output and error go, when that depends on the machine.
     #[prost(string, repeated, tag = "9")]
     pub outputs: Vec<String>,
+    /// Which of the submitter's files it uses without a transfer.
+    #[prost(message, optional, tag = "10")]
+    pub direct: Option<Direct>,
 }
 
 /// A job's end.
@@ -230,6 +245,8 @@ pub struct Durable {
     pub accounts: BTreeMap<String, StoredAccount>,
     /// Clusters with unfinished jobs.
     pub clusters: Vec<(u32, StoredCluster)>,
+    /// Those of them that materialize jobs on demand.
+    pub factories: BTreeMap<u32, StoredFactory>,
     /// Their unfinished jobs that are not as submitted.
     pub jobs: BTreeMap<JobKey, StoredJob>,
     /// Their jobs that have ended: removed, success.
@@ -265,6 +282,7 @@ impl From<&Run> for StoredRun {
         Self {
             done: false,
             outputs: run.outputs.clone(),
+            direct: Some(run.direct).filter(|direct| *direct != Direct::default()),
             task: run.task.to_string(),
             agent: run.agent.to_string(),
             host: run.host.to_string(),
@@ -280,6 +298,7 @@ impl StoredRun {
     fn restore(&self) -> Option<Run> {
         Some(Run {
             outputs: self.outputs.clone(),
+            direct: self.direct.unwrap_or_default(),
             task: TaskId::parse(&self.task).ok()?,
             agent: AgentId::parse(&self.agent).ok()?,
             host: self.host.as_str().into(),
@@ -297,11 +316,12 @@ impl StoredRun {
 
 impl From<&Job> for StoredJob {
     fn from(job: &Job) -> Self {
-        let (status, hold_code, hold_subcode) = match &job.state {
-            State::Idle => (1, 0, 0),
-            State::Running(_) => (2, 0, 0),
-            State::Held { code, subcode } => (5, *code, *subcode),
+        let status = match &job.state {
+            State::Idle => 1,
+            State::Running(_) => 2,
+            State::Held { .. } => 5,
         };
+        let (hold_code, hold_subcode) = job.hold().unwrap_or_default();
         let run = match &job.state {
             State::Running(running) => Some(&running.run),
             State::Idle | State::Held { .. } => job.last.as_deref(),
@@ -313,6 +333,7 @@ impl From<&Job> for StoredJob {
         });
         Self {
             status,
+            evicting: job.running().is_some_and(|run| run.eviction.is_some()),
             checkpoints: job.checkpoints,
             holds: job.holds,
             nodes: nodes.collect(),
@@ -343,6 +364,8 @@ impl StoredCluster {
                 .into_iter()
                 .map(|run| (run.first, run.changes))
                 .collect(),
+            // They were validated at submission.
+            tables: self.tables.into_iter().flat_map(Table::new).collect(),
             total: self.total,
             completed: 0,
             failed: 0,
@@ -357,6 +380,7 @@ impl Core {
         let Durable {
             accounts,
             clusters,
+            mut factories,
             mut jobs,
             ended,
             ..
@@ -365,48 +389,51 @@ impl Core {
             self.autoclusters.accounts.restore(&name, stored);
         }
         for (id, stored) in clusters {
-            self.admit(id, stored.restore(), &mut jobs, &ended);
+            let factory = factories.remove(&id);
+            let existing = factory.as_ref().map_or(stored.total, |f| f.next);
+            self.admit(id, stored.restore(), existing, &mut jobs, &ended);
+            if let Some(factory) = factory {
+                self.add_factory(id, factory);
+            }
         }
     }
 
-    /// Takes a cluster into the books, with what became of its jobs since they were submitted.
+    /// Adds a cluster and its first `existing` jobs, with what became of them since they were
+    /// submitted.
     pub(super) fn admit(
         &mut self,
         id: u32,
         mut cluster: Cluster,
+        existing: u32,
         changed: &mut BTreeMap<JobKey, StoredJob>,
         ended: &BTreeMap<JobKey, (bool, bool)>,
     ) {
-        let mut all = Vec::with_capacity(cluster.total as usize);
-        let firsts = cluster.runs.iter().map(|(first, _)| *first);
-        let ends: Vec<u32> = firsts.skip(1).chain([cluster.total]).collect();
-        let mut first = 0;
-        for end in ends {
-            // Neighbours with the same changes ask the same.
-            let submitted = self.as_submitted((id, &cluster), first);
-            for proc in std::mem::replace(&mut first, end)..end {
-                let key = JobKey { cluster: id, proc };
-                if let Some(end) = ended.get(&key) {
-                    match end {
-                        (true, _) => cluster.removed += 1,
-                        (false, true) => cluster.completed += 1,
-                        (false, false) => cluster.failed += 1,
-                    }
-                    all.push(None);
-                    continue;
+        let key = |proc| JobKey { cluster: id, proc };
+        let done = ended.range(key(0)..key(existing)).count();
+        self.jobs.reserve(id, existing as usize - done);
+        let mut variants = BTreeMap::new();
+        for key in (0..existing).map(key) {
+            if let Some(end) = ended.get(&key) {
+                match end {
+                    (true, _) => cluster.removed += 1,
+                    (false, true) => cluster.completed += 1,
+                    (false, false) => cluster.failed += 1,
                 }
-                let mut job = submitted.clone();
-                if let Some(stored) = changed.remove(&key) {
-                    apply(&mut job, &stored);
-                    self.size_up((id, &cluster), proc, &mut job);
-                }
-                self.enter(key, &mut job, cluster.submitted);
-                all.push(Some(job));
+                continue;
             }
+            let submitted = || self.as_submitted((id, &cluster), key.proc);
+            let variant = variants.entry(cluster.variant(key.proc));
+            let mut job = variant.or_insert_with(submitted).clone();
+            if let Some(stored) = changed.remove(&key) {
+                apply(&mut job, &stored);
+                self.size_up((id, &cluster), key.proc, &mut job);
+                self.look_after(id, job.edits.as_deref());
+            }
+            self.enter(key, &mut job, cluster.submitted);
+            self.jobs.push(key, job);
         }
-        self.jobs.add(id, all);
+        self.look_after(id, cluster.descriptions());
         self.clusters.insert(id, cluster);
-        self.look_after(id);
     }
 
     /// Job `proc` of a new cluster.
@@ -435,7 +462,7 @@ impl Core {
     }
 
     /// Puts a job into its line, or counts what its run takes.
-    fn enter(&mut self, key: JobKey, job: &mut Job, submitted: Timestamp) {
+    pub(super) fn enter(&mut self, key: JobKey, job: &mut Job, submitted: Timestamp) {
         match &mut job.state {
             State::Idle => {
                 self.idle.insert(job.size, job.priority, submitted, key);
@@ -460,6 +487,7 @@ impl Core {
             let record = Record::Job(key, Box::new(job.into()));
             self.out.persist.push(record);
         }
+        self.note_for_factory(key);
     }
 }
 
@@ -488,6 +516,9 @@ fn apply(job: &mut Job, stored: &StoredJob) {
         (2, Some(run)) => State::Running(Box::new(Running {
             nodes: nodes.collect(),
             closing: stored.closing,
+            eviction: stored.evicting.then(|| Eviction {
+                hold: (stored.hold_code > 0).then_some((stored.hold_code, stored.hold_subcode)),
+            }),
             ..Running::new(run)
         })),
         (5, run) => {

@@ -9,12 +9,15 @@ use allotment_proto::allot::{
 use allotment_types::Timestamp;
 
 use super::event_log::Event;
+use super::factory::StoredFactory;
 use super::job::{JobKey, n_nodes};
 use super::outcome::is_inside;
 use super::record::{Record, StoredChanges, StoredCluster};
 use super::{Answer, Core, Refusal, Ticket};
 use super::{container, plugins};
+use crate::submit::spec;
 use crate::submit::values::whole;
+use crate::table::{self, MARKS_MAX, Table};
 
 /// The most clusters of one request.
 const CLUSTERS_MAX: u32 = 1000;
@@ -65,11 +68,11 @@ impl Core {
         let mut asked = 0u64;
         for cluster in &request.clusters {
             check_cluster(cluster).map_err(Refusal::Invalid)?;
-            asked += cluster
-                .procs
-                .iter()
-                .map(|run| u64::from(run.count))
-                .sum::<u64>();
+            // A factory waits for room in the queue.
+            if !spec::is_late(&cluster.template) {
+                let counts = cluster.procs.iter().map(|run| u64::from(run.count));
+                asked += counts.sum::<u64>();
+            }
             if let Some(id) = cluster.cluster
                 && !self.reserved.contains(&id)
             {
@@ -82,7 +85,7 @@ impl Core {
             }
         }
         let (held, max) = (self.jobs.len() as u64, self.settings.queue_max);
-        if held.saturating_add(asked) > max {
+        if held.saturating_add(asked.max(1)) > max {
             return Err(Refusal::Full { held, max, asked });
         }
         let mut taken = Vec::new();
@@ -123,38 +126,46 @@ impl Core {
             submitted: now.as_nanos(),
             template: Some(submission.template),
             runs,
+            tables: submission.tables,
             total,
         };
         let cluster = stored.clone().restore();
         self.out.persist.push(Record::Cluster(id, Box::new(stored)));
-        let mut attributes = cluster
-            .template
-            .attributes
-            .iter()
-            .flat_map(|list| &list.items);
-        let node = attributes
-            .find(|one| one.name == "DAGNodeName")
-            .map(|one| one.value.trim_matches('"').to_owned());
-        self.admit(id, cluster, &mut BTreeMap::new(), &BTreeMap::new());
+        let is_late = spec::is_late(&cluster.template);
+        let existing = if is_late { 0 } else { total };
+        self.admit(
+            id,
+            cluster,
+            existing,
+            &mut BTreeMap::new(),
+            &BTreeMap::new(),
+        );
         self.autoclusters
             .forget(self.jobs.iter().map(|(_, job)| job.size.autocluster));
         self.counts.submitted += u64::from(total);
-        let host = self.settings.hostname.clone();
-        for proc in 0..total {
+        self.log_submission(now, id, 0..existing);
+        if is_late {
+            self.add_factory(id, StoredFactory::default());
+            self.persist_factory(id);
+            let host = self.settings.hostname.clone();
+            self.log_cluster(now, id, Event::ClusterSubmitted { host: &host });
+        }
+        total
+    }
+
+    /// Logs that jobs have entered the queue.
+    pub(super) fn log_submission(&mut self, now: Timestamp, id: u32, procs: std::ops::Range<u32>) {
+        let template = self.clusters.get(&id).map(|cluster| &cluster.template);
+        let attributes = template.and_then(|spec| spec.attributes.as_ref());
+        let node = (attributes.iter().flat_map(|list| &list.items))
+            .find(|one| one.name == "DAGNodeName")
+            .map(|one| one.value.trim_matches('"').to_owned());
+        let (host, node) = (&*self.settings.hostname.clone(), node.as_deref());
+        for proc in procs {
             let key = JobKey { cluster: id, proc };
-            if !self.has_log(key) {
-                continue;
-            }
-            self.log(
-                now,
-                key,
-                Event::Submitted {
-                    host: &host,
-                    node: node.as_deref(),
-                },
-            );
+            self.log(now, key, Event::Submitted { host, node });
             if let Some(job) = self.jobs.get(&key)
-                && let super::job::State::Held { code, subcode } = job.state
+                && let Some((code, subcode)) = job.hold()
             {
                 let reason = job.reason.clone().unwrap_or_default();
                 let held = Event::Held {
@@ -165,7 +176,6 @@ impl Core {
                 self.log(now, key, held);
             }
         }
-        total
     }
 }
 
@@ -195,15 +205,32 @@ fn check_cluster(cluster: &ClusterSubmission) -> Result<(), String> {
     }
     check_spec(&cluster.template)?;
     check_length(&cluster.template, &JobSpec::default())?;
+    let mut end = 0;
+    for table in &cluster.tables {
+        let procs = Table::new(table.clone())?.procs();
+        if procs.start < end || u64::from(procs.end) > jobs {
+            return Err(
+                "job tables overlap or have more rows than the cluster has jobs".to_owned(),
+            );
+        }
+        end = procs.end;
+        let marks = |pattern| table::marks(&spec::overlay(template, pattern));
+        if table.patterns.iter().any(|p| marks(p) > MARKS_MAX) {
+            return Err(format!(
+                "a pattern of a job table has more than {MARKS_MAX} marks"
+            ));
+        }
+    }
     let changes = cluster.procs.iter().filter_map(|run| run.changes.as_ref());
-    changes.into_iter().try_for_each(|changes| {
+    let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
+    changes.chain(patterns).try_for_each(|changes| {
         check_spec(changes)?;
         check_length(changes, &cluster.template)
     })
 }
 
 /// What no Linux program can be started with would be carried to an agent in vain.
-fn check_length(changes: &JobSpec, template: &JobSpec) -> Result<(), String> {
+pub(super) fn check_length(changes: &JobSpec, template: &JobSpec) -> Result<(), String> {
     /// `MAX_ARG_STRLEN`, with the NUL at the end.
     const ONE_MAX: usize = 128 * 1024 - 1;
     /// Three quarters of `_STK_LIM`: the most that any limit of the stack allows.
@@ -273,6 +300,9 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), String> {
         .into_iter()
         .flatten()
         .flat_map(|l: &StringList| &l.items);
+    let java = spec.java.iter();
+    let listed =
+        listed.chain(java.flat_map(|java| java.vm_arguments.iter().chain(&java.jar_files)));
     let variables = [
         &spec.environment,
         &spec.attributes,

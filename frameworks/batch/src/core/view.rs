@@ -33,11 +33,11 @@ impl From<&JobId> for JobKey {
 }
 
 /// The word for a state.
-fn word(state: &State) -> &'static str {
-    match state {
-        State::Idle => "idle",
+fn word(job: &Job) -> &'static str {
+    match job.state {
+        _ if job.hold().is_some() => "held",
         State::Running(_) => "running",
-        State::Held { .. } => "held",
+        State::Idle | State::Held { .. } => "idle",
     }
 }
 
@@ -96,18 +96,10 @@ impl Core {
             .range(first..)
             .filter(|(id, _)| meant.touches(**id))
         {
-            let bound = if request.materialized() {
-                self.materialized(*id, cluster)
-            } else {
-                u32::MAX
-            };
             for (key, job) in self.jobs.of(*id, if *id == first { proc } else { 0 }) {
                 let is_in_state =
-                    states.is_empty() || states.iter().any(|state| state == word(&job.state));
-                if !meant.has(key)
-                    || !is_in_state
-                    || (key.proc >= bound && job.state == State::Idle)
-                {
+                    states.is_empty() || states.iter().any(|state| state == word(job));
+                if !meant.has(key) || !is_in_state {
                     continue;
                 }
                 if page.len() == limit {
@@ -117,22 +109,6 @@ impl Core {
             }
         }
         (page, false)
-    }
-
-    /// The number from which on HTCondor would not have made the idle jobs of a cluster yet.
-    fn materialized(&self, id: u32, cluster: &Cluster) -> u32 {
-        let (max_idle, max_all) = (cluster.template.max_idle, cluster.template.max_running);
-        if max_idle.is_none() && max_all.is_none() {
-            return u32::MAX;
-        }
-        let mut idle = 0;
-        for ((key, job), all) in self.jobs.of(id, 0).zip(0..) {
-            if Some(idle) == max_idle || Some(all) == max_all {
-                return key.proc;
-            }
-            idle += u32::from(job.running().is_none());
-        }
-        u32::MAX
     }
 
     /// One unfinished job.
@@ -156,19 +132,17 @@ impl Core {
     /// The clusters with unfinished jobs.
     pub fn clusters(&self) -> Vec<JobClusterView> {
         let view = |(id, cluster): (&u32, &Cluster)| {
-            let (mut idle, mut running, mut held) = (0, 0, 0);
+            let pending = self.unmaterialized(*id);
+            let unmaterialized = pending.end - pending.start;
+            let (mut idle, mut running, mut held) = (unmaterialized, 0, 0);
             let (mut first, mut last) = (None, None);
-            let (bound, mut unmaterialized) = (self.materialized(*id, cluster), 0);
             for (key, job) in self.jobs.of(*id, 0) {
                 first = first.or(Some(key.proc));
                 last = Some(key.proc);
                 match job.state {
-                    State::Idle => {
-                        idle += 1;
-                        unmaterialized += u32::from(key.proc >= bound);
-                    }
+                    _ if job.hold().is_some() => held += 1,
                     State::Running(_) => running += 1,
-                    State::Held { .. } => held += 1,
+                    State::Idle | State::Held { .. } => idle += 1,
                 }
             }
             JobClusterView {
@@ -215,17 +189,20 @@ impl Core {
         let spec = job.spec(key, cluster);
         let services = services(&spec);
         let mut view = described(key, cluster, spec, self.settings.default_memory_mib);
-        view.state = word(&job.state).to_owned();
+        view.state = word(job).to_owned();
         view.since = job.since.as_secs_f64();
         view.starts = job.starts;
         view.completions = job.completions;
         let waits_for = match &job.state {
-            State::Running(running) => running.waits_for.as_deref(),
-            State::Idle | State::Held { .. } => None,
+            State::Running(running) if running.eviction.is_none() => running.waits_for.as_deref(),
+            _ => None,
         };
         view.reason = waits_for.or(job.reason.as_deref()).map(str::to_owned);
         ended(&mut view, job.exit.as_ref());
-        if let State::Held { code, subcode } = job.state {
+        if let Some((usage, _)) = job.running().and_then(|running| running.usage) {
+            used(&mut view, &usage);
+        }
+        if let Some((code, subcode)) = job.hold() {
             view.hold_code = Some(code);
             view.hold_subcode = Some(subcode);
         }
@@ -307,13 +284,17 @@ fn ran(view: &mut JobView, run: &StoredRun, services: &[String]) {
         }));
 }
 
-#[expect(clippy::cast_precision_loss, reason = "seconds for people")]
 fn ended(view: &mut JobView, exit: Option<&Exit>) {
     let Some(exit) = exit else {
         return;
     };
     view.exit_code = exit.code;
     view.exit_signal = exit.signal;
+    used(view, exit);
+}
+
+#[expect(clippy::cast_precision_loss, reason = "seconds for people")]
+fn used(view: &mut JobView, exit: &Exit) {
     view.max_rss_bytes = Some(exit.max_rss_bytes);
     view.user_cpu_seconds = Some(exit.user_cpu_ns as f64 / 1e9);
     view.system_cpu_seconds = Some(exit.system_cpu_ns as f64 / 1e9);

@@ -11,6 +11,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Request;
+use super::chirp::Tokens;
 use super::spool::Spool;
 use super::transfer::Transfers;
 use super::waiters::Waiters;
@@ -40,6 +41,7 @@ pub(crate) struct Driver {
     /// For those that read sandboxes.
     pub(crate) framework: Arc<Mutex<Option<FrameworkId>>>,
     pub(crate) spool: Arc<Spool>,
+    pub(crate) tokens: Arc<Tokens>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) callers: Callers,
     /// Calls that found no room yet.
@@ -126,6 +128,7 @@ impl Driver {
                     let ticket = self.callers.expect(reply);
                     effects.append(self.core.step(now, request.into_input(ticket)));
                 }
+                Request::Tell(input) => effects.append(self.core.step(now, *input)),
                 // These come after the write: nobody may see what is not durable.
                 read => reads.push(read),
             }
@@ -232,6 +235,7 @@ impl Driver {
                 Effect::Call(mut call) => {
                     self.spool
                         .grant(&mut call, |task| self.core.access_of(task));
+                    self.tokens.grant(&mut call);
                     self.say(call, Extras::default());
                 }
                 Effect::CallWith(call, extras) => self.say(call, extras),
@@ -245,6 +249,7 @@ impl Driver {
                     tokio::task::spawn_blocking(move || super::kept::discard(folder.as_ref()));
                 }
                 Effect::Ended(ended) => self.callers.waiters.ended(ended),
+                Effect::Dropped(cluster, procs) => self.callers.waiters.dropped(cluster, procs),
                 Effect::RunOver(task) => {
                     self.spool.revoke(&task);
                     self.transfers.forget(&task);
@@ -277,7 +282,7 @@ impl Driver {
                 let waiters = &mut self.callers.waiters;
                 waiters.add(&self.core, &selection, events, found);
             }
-            Request::Core(..) => {}
+            Request::Core(..) | Request::Tell(_) => {}
         }
     }
 }

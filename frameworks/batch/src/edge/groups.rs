@@ -17,7 +17,8 @@ fn specs(request: &mut SubmitJobsRequest) -> impl Iterator<Item = &mut JobSpec> 
             .procs
             .iter_mut()
             .filter_map(|run| run.changes.as_mut());
-        changes.chain([&mut cluster.template])
+        let patterns = cluster.tables.iter_mut().flat_map(|it| &mut it.patterns);
+        changes.chain(patterns).chain([&mut cluster.template])
     })
 }
 

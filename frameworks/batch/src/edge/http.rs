@@ -17,7 +17,7 @@ use super::serve::Server;
 use super::spool::{Item, send_archive};
 
 /// How much of a file is read at a time.
-const PIECE: usize = 64 * 1024;
+pub(super) const PIECE: usize = 64 * 1024;
 
 pub(super) type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 

@@ -7,16 +7,18 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::Path;
 
-use allotment_proto::allot::FilePiece;
+use allotment_proto::allot::{FilePiece, SubmitJobsRequest};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::http::Streamed;
+use super::rights::Asker;
 use crate::clock;
 use crate::core::job::JobKey;
 use crate::core::kept::{Access, below};
 use crate::pieces::{self, Pieces};
+use crate::table::{ROWS_FILE, ROWS_MAX};
 
 /// Spooled files leave so much of the disk to the queue's database.
 const FREE_MIN: u64 = 256 * 1024 * 1024;
@@ -112,6 +114,39 @@ pub(super) fn receive(root: &str, folder: &str, all: &[FilePiece]) -> Result<(),
         kept.map_err(|error| {
             Status::failed_precondition(format!("the queue cannot keep {}: {error}", piece.path))
         })?;
+    }
+    Ok(())
+}
+
+/// Moves the spooled rows of job tables into a submission.
+pub(super) fn take_rows(
+    root: &str,
+    asker: &Asker,
+    request: &mut SubmitJobsRequest,
+) -> Result<(), Status> {
+    let mut room = ROWS_MAX as u64;
+    for table in request.clusters.iter_mut().flat_map(|it| &mut it.tables) {
+        let Some(name) = table.spool.take() else {
+            continue;
+        };
+        let folder = format!("{root}/{}", asker.spool(&name)?);
+        let path = format!("{folder}/in{ROWS_FILE}");
+        let read = fs::metadata(&path).and_then(|found| {
+            room = room.checked_sub(found.len()).ok_or_else(|| {
+                io::Error::other(format!("a submission may have {ROWS_MAX} bytes of rows"))
+            })?;
+            fs::read(&path)
+        });
+        // A folder with anything else in it stays.
+        let _ = fs::remove_file(&path)
+            .and_then(|()| fs::remove_dir(format!("{folder}/in")))
+            .and_then(|()| fs::remove_dir(&folder));
+        let rows = read.map_err(|error| {
+            Status::failed_precondition(format!(
+                "cannot read the rows spooled as {name}: {error}; submit again"
+            ))
+        })?;
+        table.rows = Some(rows.into());
     }
     Ok(())
 }

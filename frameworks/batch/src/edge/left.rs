@@ -143,7 +143,7 @@ impl Server {
         Ok(kept::send(
             access,
             key,
-            cluster.log(key.proc).map(str::to_owned),
+            cluster.log(key.proc).map(String::from),
         ))
     }
 }

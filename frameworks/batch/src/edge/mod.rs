@@ -7,14 +7,17 @@
 //! - [`transfer`]: output from the agents of ended runs; [`output_files`]: into its files here.
 //! - [`spool`]: input goes to agents on other machines.
 //! - [`kept`]: files of submitters on other machines; [`left`]: completed jobs that stay in sight.
+//! - [`job_log`]: what a job wrote; [`usage`]: what it uses; [`chirp`]: what it asks for.
 //! - [`graphs`]: how graphs of jobs stand.
 //! - [`rights`]: who may do what to which jobs.
 //! - [`waiters`]: callers that wait for jobs to end; [`why`]: reasons in sentences.
 
+pub(crate) mod chirp;
 pub(crate) mod driver;
 mod graphs;
 mod groups;
 mod http;
+mod job_log;
 pub(crate) mod kept;
 mod left;
 mod output_files;
@@ -24,6 +27,7 @@ pub(crate) mod serve;
 pub(crate) mod spool;
 pub(crate) mod standby;
 pub(crate) mod transfer;
+mod usage;
 pub(crate) mod waiters;
 pub(crate) mod why;
 
@@ -41,6 +45,8 @@ const REQUESTS_MAX: usize = 256;
 pub(crate) enum Request {
     /// Something the core answers.
     Core(QueueRequest, oneshot::Sender<Answer>),
+    /// Something the core takes in without an answer.
+    Tell(Box<Input>),
     /// Reads the queue.
     Inspect(Box<dyn FnOnce(&Core) + Send>),
     /// Hear of the ends of jobs.
@@ -59,6 +65,7 @@ pub(crate) enum QueueRequest {
     Act(Action, JobSelection, Option<String>),
     Edit(JobSelection, Box<JobSpec>),
     SetAccount(SetAccountRequest),
+    Chirp(allotment_types::TaskId, crate::core::chirp::Chirp),
 }
 
 /// The way to the loop.
@@ -77,6 +84,11 @@ impl QueueRequest {
                 action,
                 selection,
                 reason,
+            },
+            Self::Chirp(task, chirp) => Input::Chirp {
+                ticket,
+                task,
+                chirp,
             },
             Self::SetAccount(request) => Input::SetAccount { ticket, request },
             Self::Edit(selection, changes) => Input::Edit {

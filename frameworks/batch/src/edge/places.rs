@@ -14,9 +14,10 @@ pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), String> {
         return Ok(());
     }
     let changes = cluster.procs.iter().filter_map(|run| run.changes.as_ref());
-    let specs = std::iter::once(template).chain(changes);
-    // What is not absolute is refused by the queue.
-    let absolute = |path: &&String| path.starts_with('/');
+    let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
+    let specs = std::iter::once(template).chain(changes).chain(patterns);
+    // What is not absolute is refused by the queue. A path with marks is checked when its job runs.
+    let absolute = |path: &&String| path.starts_with('/') && !path.contains(crate::table::MARK);
     let logs = specs
         .clone()
         .flat_map(|spec| &spec.log)

@@ -2,25 +2,22 @@
 
 use std::sync::Arc;
 
-use allotment_framework_sdk::sandbox::{SandboxesError, Window};
 use allotment_framework_sdk::security::{Door, Right};
 use allotment_proto::allot;
 use allotment_proto::allot::JobSelection;
 use allotment_proto::allot::batch_server::{Batch, BatchServer};
-use allotment_types::{AgentId, TaskId};
 use futures_util::StreamExt as _;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::graphs::Graphs;
-use super::http::{Streamed, async_stream, file, metrics, nothing_here, open, spooled};
+use super::http::{Streamed, async_stream, metrics, nothing_here, spooled};
 use super::rights::{self, Asker, Rules};
 use super::transfer::Agents;
 use super::waiters::Found;
 use super::{QueueRequest, Request as LoopRequest, kept, places};
 use crate::core::job::JobKey;
-use crate::core::kept::{Access, below};
 use crate::core::{Action, Answer, Core, Refusal, view};
 use crate::edge::spool::Spool;
 use crate::metrics::Metrics;
@@ -37,6 +34,7 @@ pub(crate) struct Server {
     pub(crate) reader: Reader,
     pub(crate) agents: Agents,
     pub(crate) spool: Arc<Spool>,
+    pub(crate) tokens: Arc<super::chirp::Tokens>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) default_memory_mib: u64,
     pub(crate) rules: Arc<Rules>,
@@ -119,29 +117,10 @@ impl Server {
         view::past(past.key, &past.cluster, &past.end, self.default_memory_mib)
     }
 
-    /// What was transferred of a job's output to `place`, read as its owner.
-    async fn transferred(&self, job: &allot::JobView, place: &str) -> Option<std::fs::File> {
-        let (key, spec) = (
-            JobKey {
-                cluster: job.cluster,
-                proc: job.proc,
-            },
-            job.spec.as_ref()?,
-        );
-        let access = Access::of(&self.kept, key.cluster, spec);
-        let place = match spec.spool {
-            Some(_) => below(&access.outputs(key), place),
-            None => place.to_owned(),
-        };
-        open(access.user_for(&place).cloned(), place.into())
-            .await
-            .ok()
-    }
-
     /// A job, unfinished or not, and whether it is unfinished.
-    async fn find(&self, key: JobKey) -> Result<(allot::JobView, bool), Status> {
+    pub(super) async fn find(&self, key: JobKey) -> Result<(allot::JobView, bool), Status> {
         let show = move |core: &Core| {
-            let mut view = core.show(key);
+            let mut view = core.show(key).or_else(|| core.preview(key));
             core.describe(view.as_mut_slice());
             view
         };
@@ -229,7 +208,7 @@ impl Batch for Server {
         {
             Answer::Reserved(first) => Ok(Response::new(allot::ReserveClustersResponse {
                 first,
-                takes_tables: None,
+                takes_tables: Some(true),
             })),
             _ => Err(Status::internal("the queue gave the wrong answer")),
         }
@@ -244,8 +223,10 @@ impl Batch for Server {
         asker.may(Right::Run)?;
         let mut request = request.into_inner();
         self.settle_groups(&asker, &mut request).await?;
+        let root = self.kept.clone();
         let request = blocking(move || {
             asker.submits(&mut request)?;
+            kept::take_rows(&root, &asker, &mut request)?;
             let checked = request.clusters.iter().try_for_each(places::check);
             checked
                 .map(|()| request)
@@ -482,54 +463,8 @@ impl Batch for Server {
         let key = JobKey::from(&request.job);
         let (job, unfinished) = self.find(key).await?;
         asker.touches(&job.owner)?;
-        let name = if request.stderr { "stderr" } else { "stdout" };
-        let place = if request.stderr {
-            &job.error
-        } else {
-            &job.output
-        };
-        let framework = self.agents.framework.lock().ok().and_then(|id| id.clone());
-        let (Some(task), Some(agent)) = (&job.task_id, &job.agent_id) else {
-            return Err(Status::failed_precondition(format!(
-                "job {key} is {} and has not run yet, so it has written nothing",
-                job.state
-            )));
-        };
-        let task = TaskId::parse(task).map_err(|error| Status::internal(error.to_string()))?;
-        let agent = AgentId::parse(agent).map_err(|error| Status::internal(error.to_string()))?;
-        let window = Window {
-            offset: 0,
-            length: None,
-            follow: request.follow && unfinished,
-        };
-        let read = match &framework {
-            Some(framework) => {
-                let sandboxes = &self.agents.sandboxes;
-                sandboxes.read(&agent, framework, &task, name, window).await
-            }
-            None => Err(SandboxesError::Away("no master is connected".to_owned())),
-        };
-        match read {
-            Ok(pieces) => {
-                let mut offset = 0;
-                let chunks = pieces.map(move |piece| {
-                    let data = piece.map_err(|error| Status::unavailable(error.to_string()))?;
-                    let chunk = allot::SandboxChunk {
-                        offset,
-                        data,
-                        ..Default::default()
-                    };
-                    offset += chunk.data.len() as u64;
-                    Ok(chunk)
-                });
-                Ok(Response::new(Box::pin(chunks)))
-            }
-            // The sandbox is gone or out of reach: what was transferred will do.
-            Err(error) => match self.transferred(&job, place).await {
-                Some(opened) => Ok(Response::new(file(opened, place.clone()))),
-                None => Err(Status::unavailable(error.to_string())),
-            },
-        }
+        let chunks = self.job_log(job, &request, unfinished).await?;
+        Ok(Response::new(chunks))
     }
 
     async fn spool_files(
@@ -594,9 +529,11 @@ impl Batch for Server {
 
     async fn chirp(
         &self,
-        _request: Request<allot::ChirpRequest>,
+        request: Request<allot::ChirpRequest>,
     ) -> Result<Response<allot::ChirpResponse>, Status> {
-        Err(Status::unimplemented("this queue does not serve condor_chirp"))
+        rights::about(&request, |asked| format!("task {:.100}", asked.task_id));
+        let data = Some(self.serve_chirp(request.into_inner()).await?.into());
+        Ok(Response::new(allot::ChirpResponse { data }))
     }
 
     async fn why_job(
@@ -616,7 +553,9 @@ impl Batch for Server {
             .await?;
         let lines = match facts {
             Some(facts) => facts.explain(&job, &self.agents.cluster).await,
-            None => vec!["it has ended this moment".to_owned()],
+            None => {
+                vec![(job.reason.clone()).unwrap_or_else(|| "it has ended this moment".to_owned())]
+            }
         };
         Ok(Response::new(allot::WhyJobResponse { job, lines }))
     }

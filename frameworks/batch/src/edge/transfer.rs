@@ -212,7 +212,9 @@ async fn transfer(order: &Transfer, agents: &Agents) -> Result<Vec<String>, Trou
             What::Changed { inputs } => {
                 let entries = sandbox.list("").await?;
                 let files = outcome::changed(&entries, inputs, &wanted.folder);
-                cargo.files.extend(files);
+                let is_output =
+                    |file: &TransferFile| Some(&file.name) != wanted.executable.as_ref();
+                cargo.files.extend(files.into_iter().filter(is_output));
                 if let Some(resumed) = &order.resumed {
                     // What earlier runs made is no input, though this run left it as it was.
                     let (made, changed) = (
@@ -262,7 +264,8 @@ async fn transfer(order: &Transfer, agents: &Agents) -> Result<Vec<String>, Trou
             .resumed
             .as_ref()
             .filter(|_| file.standard)
-            .map(|folder| Path::new(folder).join(&file.name));
+            .map(|folder| Path::new(folder).join(&file.name))
+            .filter(|earlier| earlier.exists());
         // Another thread, because the file before is put on disk first.
         let begun = file.clone();
         output = on_disk(move || {

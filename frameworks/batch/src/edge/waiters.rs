@@ -9,6 +9,9 @@ use tonic::Status;
 use crate::core::job::JobKey;
 use crate::core::{Core, Ended};
 
+/// The most jobs in one event, which must fit in a message.
+const EVENT_MAX: usize = 50_000;
+
 /// What of a selection is in the queue.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
@@ -54,13 +57,15 @@ impl Waiters {
                     here.ended += ended;
                     here.failed += failed;
                     remaining.extend(core.jobs_of(cluster));
+                    let pending = core.unmaterialized(cluster);
+                    remaining.extend(pending.map(|proc| JobKey { cluster, proc }));
                 }
                 None => here.clusters.push(cluster),
             }
         }
         for id in &selection.jobs {
             let key = JobKey::from(id);
-            if core.job(key).is_none() {
+            if core.job(key).is_none() && !core.unmaterialized(key.cluster).contains(&key.proc) {
                 here.jobs.push(key);
             } else if remaining.insert(key) {
                 here.total += 1;
@@ -96,6 +101,19 @@ impl Waiters {
         }
     }
 
+    /// Jobs were removed before they were materialized.
+    pub(crate) fn dropped(&mut self, cluster: u32, procs: std::ops::Range<u32>) {
+        for proc in procs {
+            self.ended(Ended {
+                job: JobKey { cluster, proc },
+                success: false,
+                removed: true,
+                exit_code: None,
+                exit_signal: None,
+            });
+        }
+    }
+
     /// Sends what one turn brought. A reader whose channel is full loses its place: dropping the
     /// channel ends its stream, and the server says why.
     pub(crate) fn flush(&mut self) {
@@ -103,11 +121,15 @@ impl Waiters {
             if waiter.pending.is_empty() {
                 return !waiter.events.is_closed();
             }
-            let event = WaitJobsEvent {
-                ended: std::mem::take(&mut waiter.pending),
-                ..WaitJobsEvent::default()
-            };
-            waiter.events.try_send(Ok(event)).is_ok() && !waiter.remaining.is_empty()
+            let pending = std::mem::take(&mut waiter.pending);
+            let is_sent = pending.chunks(EVENT_MAX).all(|ended| {
+                let event = WaitJobsEvent {
+                    ended: ended.to_vec(),
+                    ..WaitJobsEvent::default()
+                };
+                waiter.events.try_send(Ok(event)).is_ok()
+            });
+            is_sent && !waiter.remaining.is_empty()
         });
     }
 }

@@ -8,12 +8,15 @@ use super::{
     CLUSTERS, FRAMEWORK, HISTORY, JOBS, LIVE, META, NEXT_CLUSTER, ORDER, READ, Store, StoreError,
     database, decode, key_of,
 };
-use crate::core::record::{Durable, StoredCluster, StoredEnd, StoredJob};
+use crate::core::record::{Durable, Record, StoredCluster, StoredEnd, StoredJob, StoredRun};
 
 /// The latest that this version knows. It goes up whenever an earlier version would misread what a
 /// later one wrote; fields that are added to records are no reason, unless leaving them out changes
 /// what runs.
-pub(super) const FORMAT: u32 = 4;
+pub(super) const FORMAT: u32 = 5;
+/// Versions up to this one know neither job tables, late materialization and Java jobs, nor runs that
+/// write their output themselves, which they would overwrite.
+const FORMAT_OWNERS: u32 = 4;
 /// What a queue begins with and keeps until a job in a container comes: versions that know no
 /// containers would run that among the processes of the agent's machine.
 pub(super) const FORMAT_PLAIN: u32 = 1;
@@ -27,8 +30,21 @@ pub(super) const FORMAT_KEY: &str = "format";
 /// Begins the keys under which it stands who used how much.
 pub(super) const ACCOUNT: &str = "account/";
 
-/// The format that a queue with this cluster has.
-pub(super) fn format_of(cluster: &StoredCluster) -> u32 {
+/// Begins the keys of factories.
+pub(super) const FACTORY: &str = "factory/";
+
+/// The format that a queue with this record has.
+pub(super) fn format_of(record: &Record) -> u32 {
+    let writes = |run: &StoredRun| run.direct.is_some_and(|it| it.output || it.error);
+    match record {
+        Record::Cluster(_, cluster) => format_of_cluster(cluster),
+        Record::Factory(..) => FORMAT,
+        Record::Job(_, job) if job.evicting || job.run.as_ref().is_some_and(writes) => FORMAT,
+        _ => FORMAT_PLAIN,
+    }
+}
+
+fn format_of_cluster(cluster: &StoredCluster) -> u32 {
     let changes = cluster.runs.iter().filter_map(|run| run.changes.as_ref());
     let all: Vec<&JobSpec> = cluster.template.iter().chain(changes).collect();
     let decides = |spec: &&JobSpec| {
@@ -44,8 +60,11 @@ pub(super) fn format_of(cluster: &StoredCluster) -> u32 {
             spec.user.is_some() || spec.parallel.is_some() || spec.checkpoint_exit_code.is_some();
         flags.contains(&Some(true)) || files || runs || spec.resources.is_some()
     };
-    if all.iter().any(is_later) {
+    let is_latest = |spec: &&JobSpec| spec.java.is_some() || spec.output_on_evict();
+    if !cluster.tables.is_empty() || all.iter().any(is_latest) {
         FORMAT
+    } else if all.iter().any(is_later) {
+        FORMAT_OWNERS
     } else if all.iter().any(decides) {
         FORMAT_POLICIES
     } else if all.iter().any(|spec| spec.container.is_some()) {
@@ -106,6 +125,9 @@ impl Store {
                 if let Some(cluster) = clusters.get(id)? {
                     raw.clusters.push((id, cluster.value().to_vec()));
                 }
+                if let Some(factory) = meta.get(format!("{FACTORY}{id}").as_str())? {
+                    raw.factories.push((id, factory.value().to_vec()));
+                }
                 let range = (id, 0)..=(id, u32::MAX);
                 for row in jobs.range(range.clone())? {
                     let (key, value) = row?;
@@ -132,6 +154,9 @@ impl Store {
             self.live.insert(id);
             durable.clusters.push((id, decode("cluster", &bytes)?));
         }
+        for (id, bytes) in raw.factories {
+            durable.factories.insert(id, decode("factory", &bytes)?);
+        }
         for (key, bytes) in raw.jobs {
             let stored: StoredJob = decode("job", &bytes)?;
             durable.jobs.insert(key_of(key), stored);
@@ -152,6 +177,7 @@ struct Raw {
     next_sequence: u64,
     accounts: Vec<(String, Vec<u8>)>,
     clusters: Vec<(u32, Vec<u8>)>,
+    factories: Vec<(u32, Vec<u8>)>,
     jobs: Vec<((u32, u32), Vec<u8>)>,
     ended: Vec<((u32, u32), Vec<u8>)>,
 }

@@ -1,10 +1,10 @@
 //! The history as callers read it, beside the loop that writes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use allotment_proto::allot::ListHistoryRequest;
-use redb::{Database, ReadableDatabase as _};
+use redb::{Database, ReadTransaction, ReadableDatabase as _};
 
 use super::{CLUSTERS, HISTORY, LEFT, ORDER, READ, StoreError, database, decode, key_of, pair};
 use crate::core::job::{Cluster, JobKey};
@@ -26,30 +26,40 @@ pub struct Past {
 #[derive(Debug, Clone)]
 pub struct Reader {
     pub(super) db: Arc<Database>,
+    /// The latest cluster with job tables that was read. Indexing one takes too long for every call.
+    pub(super) large: Arc<Mutex<Option<(u32, Arc<Cluster>)>>>,
 }
 
 impl Reader {
+    fn cluster(&self, txn: &ReadTransaction, id: u32) -> Result<Arc<Cluster>, StoreError> {
+        let large = || self.large.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, cluster)) = large().as_ref().filter(|(known, _)| *known == id) {
+            return Ok(Arc::clone(cluster));
+        }
+        let table = txn.open_table(CLUSTERS).map_err(database(READ))?;
+        let bytes = table.get(id).map_err(database(READ))?;
+        let bytes = bytes.as_ref().map_or(&[][..], |bytes| bytes.value());
+        let cluster = Arc::new(decode::<StoredCluster>("cluster", bytes)?.restore());
+        if !cluster.tables.is_empty() {
+            *large() = Some((id, Arc::clone(&cluster)));
+        }
+        Ok(cluster)
+    }
+
     /// One job of the history.
     ///
     /// # Errors
     /// [`StoreError`].
     pub fn show(&self, key: JobKey) -> Result<Option<Past>, StoreError> {
-        let read: Result<_, redb::Error> = (|| {
-            let txn = self.db.begin_read()?;
-            let Some(end) = txn.open_table(HISTORY)?.get(pair(key))? else {
-                return Ok(None);
-            };
-            let cluster = txn.open_table(CLUSTERS)?.get(key.cluster)?;
-            let cluster = cluster.map(|c| c.value().to_vec()).unwrap_or_default();
-            Ok(Some((end.value().to_vec(), cluster)))
-        })();
-        let Some((end, cluster)) = read.map_err(database(READ))? else {
+        let txn = self.db.begin_read().map_err(database(READ))?;
+        let history = txn.open_table(HISTORY).map_err(database(READ))?;
+        let Some(end) = history.get(pair(key)).map_err(database(READ))? else {
             return Ok(None);
         };
         Ok(Some(Past {
             key,
-            end: decode("job of the history", &end)?,
-            cluster: Arc::new(decode::<StoredCluster>("cluster", &cluster)?.restore()),
+            end: decode("job of the history", end.value())?,
+            cluster: self.cluster(&txn, key.cluster)?,
         }))
     }
 
@@ -71,7 +81,6 @@ impl Reader {
             .open_table(if request.left() { LEFT } else { ORDER })
             .map_err(database(READ))?;
         let history = txn.open_table(HISTORY).map_err(database(READ))?;
-        let table = txn.open_table(CLUSTERS).map_err(database(READ))?;
         let range = order
             .range(request.since().min(before)..before)
             .map_err(database(READ))?;
@@ -89,10 +98,7 @@ impl Reader {
             let cluster = match clusters.get(&key.cluster) {
                 Some(cluster) => Arc::clone(cluster),
                 None => {
-                    let bytes = table.get(key.cluster).map_err(database(READ))?;
-                    let bytes = bytes.map(|c| c.value().to_vec()).unwrap_or_default();
-                    let cluster: Arc<Cluster> =
-                        Arc::new(decode::<StoredCluster>("cluster", &bytes)?.restore());
+                    let cluster = self.cluster(&txn, key.cluster)?;
                     clusters.insert(key.cluster, Arc::clone(&cluster));
                     cluster
                 }

@@ -220,7 +220,7 @@ const TRANSFER: &str = "every new or changed file at the top of the sandbox come
                         transfer_output_files names; leave it out";
 const SCHEDULE: &str = "jobs run as soon as there is room; leave it out";
 const MAIL: &str = "no mail is sent";
-const STREAM: &str = "output is transferred when the job ends; `allot job logs -f` shows it before";
+const STREAM: &str = "input is read in place or transferred before the job starts";
 
 /// Refused commands: all names in lower case; a `*` at the end stands for any rest.
 const REFUSED: &[(&str, &str)] = &[
@@ -269,9 +269,7 @@ const NO_EFFECT: &[(&str, &str)] = &[
         "run_as_owner",
         "the queue's operator decides as whom jobs run",
     ),
-    ("stream_error", STREAM),
     ("stream_input", STREAM),
-    ("stream_output", STREAM),
     (
         "transfer_container",
         "agents have images from registries by themselves",
@@ -341,6 +339,25 @@ const ATTRIBUTES_KNOWN: &[&str] = &[
     "successcheckpointexitcode",
     "transferoutputremaps",
 ];
+
+/// Whether the command of these names only copies its words into the job.
+pub(super) fn is_text(names: &[&str]) -> bool {
+    const TEXTS: [Command; 11] = [
+        Command::Arguments,
+        Command::Environment,
+        Command::Error,
+        Command::InitialDir,
+        Command::Input,
+        Command::Log,
+        Command::Output,
+        Command::OutputDestination,
+        Command::TransferInput,
+        Command::TransferOutput,
+        Command::TransferOutputRemaps,
+    ];
+    let is_text = |name| TEXTS.iter().any(|command| command.names().contains(name));
+    names.first().is_some_and(is_text)
+}
 
 /// Whether `+name` sets what the command `name` sets.
 pub fn is_attribute(name: &str) -> bool {

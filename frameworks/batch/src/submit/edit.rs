@@ -1,10 +1,185 @@
-//! Changes to jobs that were submitted, as `NAME=VALUE` with the names of submit files.
+//! Changes to submitted jobs: `NAME=VALUE` with the names of submit files, and ClassAd attributes.
 
-use allotment_proto::allot::JobSpec;
+use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_proto::allot::{JobSpec, JobVariable, JobVariables, StringList};
 
-use super::commands::{self, Command, Verdict};
+use super::commands::{self, Command, POLICIES, Verdict};
+use super::job::RUNTIMES;
+use super::job::policies::limits;
 use super::lines::shorten;
-use super::values::{cpus, expression, integer, memory_mib, size};
+use super::quote;
+use super::values::{cpus, expression, integer, list, memory_mib, size};
+
+/// Attributes that the queue sets, or that are fixed at submission.
+const FIXED: [&str; 20] = [
+    "AccountingGroup",
+    "AcctGroup",
+    "AcctGroupUser",
+    "ClusterId",
+    "ContainerImage",
+    "DockerImage",
+    "GlobalJobId",
+    "JobStatus",
+    "JobUniverse",
+    "MaxHosts",
+    "MinHosts",
+    "MyType",
+    "NumJobStarts",
+    "OutputDestination",
+    "Owner",
+    "ProcId",
+    "QDate",
+    "ShouldTransferFiles",
+    "User",
+    "WhenToTransferOutput",
+];
+
+/// Replaces the attributes that stand for a part of the job description with that part.
+///
+/// # Errors
+/// The attribute that cannot be changed or has an invalid value.
+pub fn interpreted(mut changes: JobSpec) -> Result<JobSpec, String> {
+    let mut custom = Vec::new();
+    for attribute in changes.attributes.take().unwrap_or_default().items {
+        let JobVariable { name, value } = &attribute;
+        let is_name = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        if !is_name {
+            return Err(format!(
+                "{:?} is not an attribute name; use letters, digits and `_`",
+                shorten(name)
+            ));
+        }
+        if FIXED.iter().any(|fixed| fixed.eq_ignore_ascii_case(name)) {
+            return Err(format!(
+                "the attribute {name} cannot be changed; remove the job and submit it again"
+            ));
+        }
+        let wrong = |problem| format!("{name}: {problem}");
+        let is_part = set_text(&mut changes, name, value).map_err(wrong)?
+            || set_other(&mut changes, name, value).map_err(wrong)?;
+        if !is_part {
+            custom.push(attribute);
+        }
+    }
+    changes.attributes = (!custom.is_empty()).then_some(JobVariables { items: custom });
+    Ok(changes)
+}
+
+fn constant(value: &str) -> Result<Value, String> {
+    let parsed = value.parse::<Expression>().map_err(|error| {
+        let value = shorten(value);
+        format!("{value:?} is not a ClassAd expression: {error}; text needs double quotes")
+    })?;
+    Ok(parsed.evaluate(&Ad::default(), None, &Surroundings::default()))
+}
+
+/// Applies an attribute that holds the job's program or files. False if `name` is none of them.
+pub(super) fn set_text(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, String> {
+    let text = || match constant(value)? {
+        Value::Text(text) => Ok(text.to_string()),
+        _ => Err(format!(
+            "{:?} is not a string; put it in double quotes, as in '\"text\"'",
+            shorten(value)
+        )),
+    };
+    let path = || {
+        text().map(|path| {
+            Some(if path == "/dev/null" {
+                String::new()
+            } else {
+                path
+            })
+        })
+    };
+    // The new syntax of submit files, without its outer quotes.
+    let quoted = || text().map(|text| format!("\"{}\"", text.replace('"', "\"\"")));
+    let strings = |items| Some(StringList { items });
+    let names = || text().map(|text| strings(list(&text).map(str::to_owned).collect()));
+    let variables = |pairs: Vec<(String, String)>| {
+        let items = pairs.into_iter();
+        let items = items.map(|(name, value)| JobVariable { name, value });
+        Some(JobVariables {
+            items: items.collect(),
+        })
+    };
+    match name.to_ascii_lowercase().as_str() {
+        "args" => spec.arguments = strings(text()?.split_whitespace().map(str::to_owned).collect()),
+        "arguments" => spec.arguments = strings(quote::arguments(&quoted()?)?),
+        "env" => spec.environment = variables(quote::environment(&text()?)?),
+        "environment" => spec.environment = variables(quote::environment(&quoted()?)?),
+        "cmd" => spec.executable = Some(text()?),
+        "iwd" => spec.initial_dir = Some(text()?),
+        "in" => spec.input = path()?,
+        "out" => spec.output = path()?,
+        "err" => spec.error = path()?,
+        "userlog" => spec.log = path()?,
+        "transferinput" => spec.transfer_input = names()?,
+        "transferoutput" => spec.transfer_output = names()?,
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
+
+/// Applies a request, limit or policy. False if the attribute is to be stored as it is.
+fn set_other(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, String> {
+    let lower = name.to_ascii_lowercase();
+    if let "requestcpus" | "requestmemory" | "requestdisk" | "jobprio" | "requirements" = &*lower {
+        let part = changes([format!("{name}={value}").as_str()]);
+        let part = part.map_err(|problem| problem.replacen(&format!("{name}: "), "", 1))?;
+        *spec = super::spec::overlay(spec, &part);
+        return Ok(true);
+    }
+    let constant = constant(value)?;
+    let number = |low, high| integer(&constant.to_string(), low, high);
+    let count = |low| number(low, i32::MAX.into()).map(|n| u32::try_from(n).ok());
+    let text = || match &constant {
+        Value::Text(text) => Ok(&**text),
+        _ => Err(format!(
+            "{:?} is not a string; put it in double quotes",
+            shorten(value)
+        )),
+    };
+    match lower.as_str() {
+        "rank" => spec.rank = Some(value.to_owned()),
+        "requestgpus" => spec.gpus = count(0)?,
+        "jobmaxretries" => spec.max_retries = count(0)?,
+        "jobsuccessexitcode" => spec.success_exit_code = i32::try_from(number(0, 255)?).ok(),
+        "jobmaterializelimit" => spec.max_running = count(1)?,
+        "jobmaterializemaxidle" => spec.max_idle = count(1)?,
+        "concurrencylimits" => spec.limits = Some(limits(text()?)?.unwrap_or_default()),
+        "transferoutputremaps" => {
+            let remap = |pair: &str| {
+                let (name, to) = pair.split_once('=').unwrap_or((pair, ""));
+                JobVariable {
+                    name: name.trim().to_owned(),
+                    value: to.trim().to_owned(),
+                }
+            };
+            let pairs = text()?.split(';').filter(|pair| !pair.trim().is_empty());
+            let items = pairs.map(remap).collect();
+            spec.output_remaps = Some(JobVariables { items });
+        }
+        _ if RUNTIMES.iter().any(|it| it.eq_ignore_ascii_case(name)) => {
+            spec.runtime_seconds = count(0)?.map(u64::from);
+            return Ok(false);
+        }
+        _ => {
+            let mut policies = POLICIES.iter().map(|policy| policy.attribute);
+            let Some(policy) = policies.find(|it| it.eq_ignore_ascii_case(name)) else {
+                return Ok(false);
+            };
+            spec.policies
+                .get_or_insert_default()
+                .items
+                .push(JobVariable {
+                    name: policy.to_owned(),
+                    value: value.to_owned(),
+                });
+        }
+    }
+    Ok(true)
+}
 
 /// The description that holds these changes alone.
 ///
@@ -37,7 +212,8 @@ pub fn changes<'a>(settings: impl IntoIterator<Item = &'a str>) -> Result<JobSpe
             _ => {
                 return Err(format!(
                     "{:?} of a submitted job cannot be changed; change request_cpus, \
-                     request_memory, request_disk, requirements or priority, or submit it anew",
+                     request_memory, request_disk, requirements or priority, use condor_qedit, or \
+                     submit it anew",
                     shorten(name)
                 ));
             }

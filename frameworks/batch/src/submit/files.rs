@@ -3,9 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use allotment_proto::allot::JobSpec;
+
 use super::spec::NODE;
 use super::values::unquoted;
 use super::world::{Kind, World};
+use crate::core::outcome::is_inside;
+use crate::table::{MARK, fill};
 
 /// The beginning of a program: enough for its first line.
 const HEAD: usize = 256;
@@ -25,7 +29,7 @@ impl<'a> Files<'a> {
     }
 
     pub(super) fn folder(&mut self, folder: &str) -> Result<(), String> {
-        if self.seen.contains(folder) {
+        if self.seen.contains(folder) || folder.contains(MARK) {
             return Ok(());
         }
         match self.world.kind(Path::new(folder)) {
@@ -40,7 +44,8 @@ impl<'a> Files<'a> {
 
     pub(super) fn file(&mut self, path: &str) -> Result<(), String> {
         // Which file it is may be open until the job starts.
-        if self.seen.contains(path) || path.contains(NODE) || path.contains("$$(") {
+        let is_open = path.contains(NODE) || path.contains("$$(") || path.contains(MARK);
+        if is_open || self.seen.contains(path) {
             return Ok(());
         }
         match self.world.kind(Path::new(path)) {
@@ -62,6 +67,28 @@ impl<'a> Files<'a> {
             Some(Kind::Directory) => Err(format!("{path} is a directory; name a file in it")),
             Some(Kind::File) | None => Ok(()),
         }
+    }
+
+    /// Whether the paths of a pattern are valid with the words of one job. It does not say why not.
+    pub(super) fn exist(&mut self, pattern: &JobSpec, words: &[&str]) -> bool {
+        let is_marked = |path: &&String| path.starts_with('/') && path.contains(MARK);
+        let inputs = pattern.transfer_input.iter().flat_map(|list| &list.items);
+        let mut inputs = inputs.chain(&pattern.input).filter(is_marked);
+        let mut names = pattern.transfer_output.iter().flat_map(|list| &list.items);
+        let folders = [&pattern.initial_dir, &pattern.output_destination];
+        let mut folders = folders.into_iter().flatten().filter(is_marked);
+        let remaps = pattern.output_remaps.iter().flat_map(|list| &list.items);
+        let outputs = [&pattern.output, &pattern.error, &pattern.log];
+        let outputs = outputs.into_iter().flatten();
+        let mut outputs = outputs.chain(remaps.map(|r| &r.value)).filter(is_marked);
+        inputs.all(|path| self.world.kind(Path::new(&*fill(path, words))).is_some())
+            && names.all(|name| is_inside(&fill(name, words)))
+            && folders.all(|path| self.folder(&fill(path, words)).is_ok())
+            && outputs.all(|path| {
+                let path = fill(path, words);
+                let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
+                folder.is_empty() || self.folder(folder).is_ok()
+            })
     }
 
     /// A program that will be sent: one that the kernel can start.

@@ -1,9 +1,11 @@
 //! One job's description from the expanded commands; `container`: what it runs in, `policies`: what
-//! decides about it as it goes on, `parallel`: its nodes, `transfers`: checkpoints and URLs.
+//! decides about it as it goes on, `parallel`: its nodes, `transfers`: checkpoints and URLs,
+//! `java`: the Java universe.
 
 mod container;
+mod java;
 pub(super) mod parallel;
-mod policies;
+pub(super) mod policies;
 mod transfers;
 
 use std::path::Path;
@@ -16,8 +18,9 @@ use super::commands::Command;
 use super::files::Files;
 use super::macros::Macros;
 use super::quote;
-use super::values::{boolean, expression, file_transfer, integer, list, on_success, unquoted};
+use super::values::{When, boolean, expression, file_transfer, integer, list, unquoted, when};
 use super::world::World;
+use crate::core::chirp::WANT_IO_PROXY;
 use crate::core::job::ALLOW_REVOCABLE;
 use crate::core::outcome::is_inside;
 
@@ -33,7 +36,7 @@ pub(crate) struct Builder<'a> {
 /// HTCondor's `DEFAULT_JOB_MAX_RETRIES`.
 const DEFAULT_RETRIES: u32 = 2;
 /// Attributes in which submitters say how many seconds a job runs at most.
-const RUNTIMES: [&str; 2] = ["MaxRuntime", "RequestRuntime"];
+pub(super) const RUNTIMES: [&str; 2] = ["MaxRuntime", "RequestRuntime"];
 
 /// Reads the commands of one job and keeps every mistake.
 struct Reader<'a, 'w> {
@@ -74,6 +77,24 @@ impl Reader<'_, '_> {
             .ok()
     }
 
+    /// A command without a [`Command`] of its own.
+    fn named<T>(
+        &mut self,
+        names: &[&str],
+        read: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Option<T> {
+        let text = self.macros.command(names);
+        let text = self.keep(text).flatten()?;
+        read(&text)
+            .map_err(|problem| self.refuse_as(names, &problem))
+            .ok()
+    }
+
+    /// `Some(true)` if such a command is true.
+    fn flag(&mut self, names: &[&str]) -> Option<bool> {
+        self.named(names, boolean).filter(|is| *is)
+    }
+
     /// An integer that fits what the description has room for.
     fn number(&mut self, command: Command, low: i32, high: i32) -> Option<i32> {
         let number = self.value(command, |value| integer(value, low.into(), high.into()));
@@ -89,6 +110,10 @@ impl<'a> Builder<'a> {
             files: Files::new(world),
             owner,
         }
+    }
+
+    pub(super) const fn files(&mut self) -> &mut Files<'a> {
+        &mut self.files
     }
 
     /// The name people know the submission by.
@@ -142,7 +167,24 @@ impl<'a> Builder<'a> {
         spec.priority = reader.number(Command::Priority, i32::MIN, i32::MAX);
         spec.hold = reader.value(Command::Hold, boolean);
         let attributes = reader.macros.attributes();
-        let attributes = reader.keep(attributes).unwrap_or_default();
+        let mut attributes = reader.keep(attributes).unwrap_or_default();
+        if reader.flag(&["want_io_proxy", "wantioproxy"]).is_some() {
+            attributes.push((WANT_IO_PROXY.to_owned(), "true".to_owned()));
+        }
+        // `+Arguments = "a b"` replaces what the command says.
+        let mut parts = JobSpec::default();
+        attributes.retain(|(name, value)| {
+            let is_part = super::edit::set_text(&mut parts, name, value);
+            let (shown, key) = (
+                format!("+{name}"),
+                format!("my.{}", name.to_ascii_lowercase()),
+            );
+            is_part.map_err(|problem| reader.refuse_as(&[&shown, &key], &problem)) == Ok(false)
+        });
+        if parts != JobSpec::default() {
+            spec = crate::core::edits::applied(&spec, &parts);
+        }
+        self.read_java(reader, &mut spec);
         spec.runtime_seconds = RUNTIMES.iter().find_map(|name| {
             let said = attributes
                 .iter()
@@ -173,12 +215,13 @@ impl<'a> Builder<'a> {
         let wanted = |text: &str| expression(text, &["true", "undefined"]);
         spec.requirements = reader.value(Command::Requirements, wanted).flatten();
         Self::read_gpus(reader, &mut spec);
+        Self::require_java(&mut spec);
         let liked = |text: &str| expression(text, &["0", "0.0", "undefined"]);
         spec.rank = reader.value(Command::Rank, liked).flatten();
         // Universes local and scheduler.
         if spec
             .universe
-            .is_some_and(|universe| universe != parallel::PARALLEL)
+            .is_some_and(|universe| matches!(universe, 7 | 12))
         {
             spec.file_transfer = Some(FileTransfer::No.into());
             spec.transfer_executable = Some(false);
@@ -204,9 +247,14 @@ impl<'a> Builder<'a> {
         spec.file_transfer = reader
             .value(Command::ShouldTransferFiles, file_transfer)
             .map(Into::into);
-        spec.output_on_success = reader
-            .value(Command::WhenToTransferOutput, on_success)
-            .filter(|is| *is);
+        let when = reader.value(Command::WhenToTransferOutput, when);
+        spec.output_on_success = (when == Some(When::Success)).then_some(true);
+        if when == Some(When::ExitOrEvict) && spec.file_transfer() != FileTransfer::No {
+            spec.output_on_evict = Some(true);
+            spec.set_file_transfer(FileTransfer::Yes);
+        }
+        spec.stream_output = reader.flag(&["stream_output", "streamout"]);
+        spec.stream_error = reader.flag(&["stream_error", "streamerr"]);
         let mut file = |command: Command, check: &mut dyn FnMut(&str) -> Result<(), String>| {
             let path = reader.text(command)?;
             let path = text(&Path::new(&folder).join(unquoted(&path)));
@@ -251,6 +299,7 @@ impl<'a> Builder<'a> {
                 if let Err(problem) = self.files.program(&text(&path)) {
                     reader.refuse(Command::Executable, &problem);
                 } else if spec.file_transfer.is_none_or(|mode| mode == if_needed)
+                    && spec.universe != Some(crate::core::java::UNIVERSE)
                     && !self.world.is_executable(&path)
                 {
                     // In its place it could not be started; a copy can.

@@ -1,8 +1,10 @@
 //! The macros of a submit file: what is set, what is automatic, and how `$` expands.
 //!
 //! - `expand`: `$(name)` and `$FUNCTION(...)`.
+//! - `columns`: the references that differ between jobs.
 //! - `text`, `format`: what the functions do to texts and numbers.
 
+mod columns;
 mod expand;
 mod format;
 mod text;
@@ -15,6 +17,9 @@ use super::arith;
 use super::commands::{self, Verdict};
 use super::lines::{Assign, shorten};
 use super::world::World;
+use crate::core::job::ALLOW_REVOCABLE;
+
+pub(super) use columns::Column;
 
 /// The deepest chain of macros that name macros.
 const DEPTH_MAX: usize = 64;
@@ -38,6 +43,7 @@ pub struct Macros<'w> {
     live: BTreeMap<String, String>,
     cluster: u32,
     live_used: Cell<bool>,
+    tracking: columns::Tracking,
     /// How often the mark for the job's number was put in; `None`: the number itself is.
     marks: Cell<Option<usize>>,
     /// `$(Node)` is there.
@@ -69,6 +75,7 @@ impl<'w> Macros<'w> {
             live: BTreeMap::new(),
             cluster: 0,
             live_used: Cell::new(false),
+            tracking: columns::Tracking::default(),
             marks: Cell::new(None),
             is_parallel: Cell::new(false),
             machine_macros: Cell::new(false),
@@ -143,7 +150,7 @@ impl<'w> Macros<'w> {
         row: usize,
         step: u32,
         variables: &[String],
-        item: &[String],
+        item: &[&str],
     ) {
         self.cluster = cluster;
         self.live.clear();
@@ -156,7 +163,7 @@ impl<'w> Macros<'w> {
         self.live.insert("step".to_owned(), step.to_string());
         for (variable, value) in variables.iter().zip(item) {
             self.live
-                .insert(variable.to_ascii_lowercase(), value.clone());
+                .insert(variable.to_ascii_lowercase(), (*value).to_owned());
         }
         self.live_used.set(false);
         self.marks.set(None);
@@ -205,6 +212,7 @@ impl<'w> Macros<'w> {
     /// # Errors
     /// When its macros cannot be expanded.
     pub fn command(&self, names: &[&str]) -> Result<Option<String>, SubmitError> {
+        self.tracking.in_text.set(commands::is_text(names));
         if let Some(entry) = self.attribute_for(names) {
             let value = self.expand(&entry.value, entry.line)?;
             if !value.trim().is_empty() {
@@ -213,8 +221,8 @@ impl<'w> Macros<'w> {
         }
         for name in names {
             // `queue arguments from ...` sets the command for each job.
-            if let Some(value) = self.live.get(*name) {
-                self.live_used.set(true);
+            if self.live.contains_key(*name) {
+                let value = self.expand(&format!("$({name})"), self.line_of(names, 1))?;
                 let value = value.trim();
                 if !value.is_empty() {
                     return Ok(Some(value.to_owned()));
@@ -242,13 +250,34 @@ impl<'w> Macros<'w> {
             if !key.starts_with("my.") {
                 break;
             }
-            let value = self.expand(&entry.value, entry.line)?;
             let name = entry.name.get(3..).unwrap_or_default();
+            let is_text = self.is_tracking() && !self.is_interpreted(name);
+            self.tracking.in_text.set(is_text);
+            let value = self.expand(&entry.value, entry.line)?;
             if !value.trim().is_empty() {
                 out.push((name.to_owned(), value.trim().to_owned()));
             }
         }
         Ok(out)
+    }
+
+    /// Whether the value of a custom attribute may decide anything else about a job.
+    fn is_interpreted(&self, attribute: &str) -> bool {
+        let mut special = super::job::RUNTIMES.iter().chain([&ALLOW_REVOCABLE]);
+        let name = attribute.to_ascii_lowercase();
+        let mentions = |value: &str| {
+            let mut words = value.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+            words.any(|word| word.eq_ignore_ascii_case(&name))
+        };
+        let own = format!("my.{name}");
+        let others = self
+            .table
+            .iter()
+            .filter(|(key, _)| **key != own && !commands::is_text(&[key.as_str()]));
+        let mut values = others
+            .map(|(_, entry)| &entry.value)
+            .chain(self.live.values());
+        special.any(|known| known.eq_ignore_ascii_case(attribute)) || values.any(|v| mentions(v))
     }
 
     /// Sentences about lines that had no effect.

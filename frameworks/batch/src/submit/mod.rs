@@ -8,6 +8,7 @@
 //! - [`commands`]: which commands are known, refused or without effect.
 //! - [`job`]: one job's [`JobSpec`] from the expanded commands; `files`: the files it names,
 //!   [`values`]: what its values mean.
+//! - `compact`: the jobs of a large `queue` statement as a [table](crate::table).
 //! - [`edit`]: changes to jobs that were submitted.
 //! - [`world`]: what a submit file may look at: variables, files, the date.
 //!
@@ -17,6 +18,7 @@
 pub mod arith;
 pub mod branches;
 pub mod commands;
+mod compact;
 pub mod edit;
 mod files;
 pub mod job;
@@ -33,6 +35,7 @@ use branches::Branches;
 use job::Builder;
 use lines::{Include, Statement};
 use macros::Macros;
+use prost::Message as _;
 
 pub use world::{Machine, World};
 
@@ -40,9 +43,33 @@ pub use world::{Machine, World};
 pub const JOBS_MAX: usize = 1_000_000;
 /// The longest submit file, in bytes.
 pub const TEXT_MAX: usize = 16 * 1024 * 1024;
+/// The longest item list, in bytes.
+pub const LIST_MAX: usize = crate::table::ROWS_MAX;
+/// The most bytes of job descriptions in one submission, without the rows of tables.
+const DESCRIPTION_MAX: usize = allotment_proto::MESSAGE_LEN_MAX;
 
-/// From so many jobs on that differ in `$(Process)` alone, the queue fills their numbers in.
-const NUMBERED_MIN: usize = 1000;
+/// From this many jobs on, a `queue` statement is described compactly.
+const LARGE: usize = 1000;
+
+/// How the jobs of large `queue` statements are described.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// Each by its changes to the template.
+    Changes,
+    /// In [tables](crate::table), where possible.
+    Tables,
+    /// As copies of the first one. That is enough to count jobs and clusters and to find most
+    /// mistakes, but must not be submitted.
+    Sample,
+}
+
+fn too_large(line: usize, proc: u32) -> SubmitError {
+    let problem = format!(
+        "the submission is too large at job {proc}: its jobs may differ by at most {DESCRIPTION_MAX} \
+         bytes, or by {LIST_MAX} bytes in arguments, variables and file names; split the list"
+    );
+    SubmitError::new(line, problem)
+}
 
 /// The most files that include each other.
 const INCLUDES_MAX: usize = 20;
@@ -117,6 +144,28 @@ pub fn expand(
     first_cluster: u32,
     world: &dyn World,
 ) -> Result<Submission, SubmitError> {
+    expand_as(
+        Form::Changes,
+        text,
+        submit_file,
+        owner,
+        first_cluster,
+        world,
+    )
+}
+
+/// Like [`expand`], in the given form.
+///
+/// # Errors
+/// [`SubmitError`]: the line, and what to do about it.
+pub fn expand_as(
+    form: Form,
+    text: &str,
+    submit_file: &str,
+    owner: &str,
+    first_cluster: u32,
+    world: &dyn World,
+) -> Result<Submission, SubmitError> {
     if text.len() > TEXT_MAX {
         let problem = format!(
             "the submit file has {} bytes; at most {TEXT_MAX} are read — move the items into a \
@@ -126,6 +175,7 @@ pub fn expand(
         return Err(SubmitError::new(1, problem));
     }
     let mut reading = Reading {
+        form,
         world,
         owner,
         first_cluster,
@@ -171,6 +221,7 @@ pub fn expand(
 
 /// A submit file, as far as it was read.
 struct Reading<'w> {
+    form: Form,
     world: &'w dyn World,
     owner: &'w str,
     first_cluster: u32,
@@ -262,6 +313,7 @@ impl Reading<'_> {
             return Err(SubmitError::new(line, problem));
         }
         let place = Place {
+            form: self.form,
             line,
             owner: self.owner,
             first_cluster: self.first_cluster,
@@ -293,6 +345,13 @@ impl Reading<'_> {
             Include::IfThere(_) if self.world.kind(&path).is_none() => return Ok(()),
             Include::File(_) | Include::IfThere(_) => self.world.read(&path).map_err(failed)?,
         };
+        if text.len() > TEXT_MAX {
+            let problem = format!(
+                "{name} has {} bytes; at most {TEXT_MAX} are read",
+                text.len()
+            );
+            return Err(SubmitError::new(line, problem));
+        }
         self.take(&text, Some(Included { name, line, depth }));
         Ok(())
     }
@@ -316,6 +375,7 @@ fn moved(statement: Statement, to: usize) -> Statement {
 
 /// Where jobs come from, and where they go.
 struct Place<'a> {
+    form: Form,
     line: usize,
     owner: &'a str,
     first_cluster: u32,
@@ -350,9 +410,12 @@ fn enqueue(
     let id = cluster.cluster.unwrap_or(place.first_cluster);
     let mut proc = cluster.procs.iter().map(|run| run.count).sum::<u32>();
     let mut builder = Builder::new(world, place.owner, &mut out.warnings);
-    for (row, item) in plan.items.iter().enumerate() {
+    let (jobs, mut item, mut bytes) = (plan.jobs(), Vec::new(), 0);
+    let all = u32::try_from(jobs).unwrap_or(u32::MAX);
+    for row in 0..plan.rows() {
+        plan.values(row, &mut item);
         for step in 0..plan.count {
-            macros.set_live(id, proc, row, step, &plan.variables, item);
+            macros.set_live(id, proc, row, step, &plan.variables, &item);
             let mut spec = builder.build(place.line, macros)?;
             let first = cluster.procs.is_empty();
             if first {
@@ -361,7 +424,7 @@ fn enqueue(
             // Without a macro that changes from job to job the rest are the same.
             let is_first = row == 0 && step == 0;
             let mut same = is_first && !macros.live_used();
-            if is_first && !same && plan.jobs() >= NUMBERED_MIN && spec.parallel.is_none() {
+            if is_first && !same && jobs >= LARGE && spec.parallel.is_none() {
                 macros.leave_number_open();
                 if let Ok(mut open) = builder.build(place.line, macros) {
                     open.numbered = Some(true);
@@ -370,31 +433,53 @@ fn enqueue(
                         spec = open;
                     }
                 }
+                if !same && place.form == Form::Tables {
+                    macros.set_live(id, proc, row, step, &plan.variables, &item);
+                    let statement = compact::Statement {
+                        line: place.line,
+                        plan,
+                        cluster: id,
+                        first: proc,
+                        template: if first { &spec } else { &cluster.template },
+                    };
+                    let table = compact::compact(&statement, macros, &mut builder)?;
+                    same = table.is_some();
+                    cluster.tables.extend(table);
+                }
+                same |= place.form == Form::Sample;
             }
-            let count = if same {
-                u32::try_from(plan.jobs()).unwrap_or(u32::MAX)
-            } else {
-                1
-            };
-            push(cluster, first, spec, count);
-            proc = proc.saturating_add(count);
+            let count = if same { all } else { 1 };
+            bytes += push(cluster, first, spec, count);
             if same {
                 return Ok(());
             }
+            if bytes > DESCRIPTION_MAX {
+                return Err(vec![too_large(place.line, proc)]);
+            }
+            proc = proc.saturating_add(count);
         }
     }
     Ok(())
 }
 
-fn push(cluster: &mut ClusterSubmission, first: bool, spec: JobSpec, count: u32) {
+/// Adds jobs to a cluster, and returns the size of their new description.
+fn push(cluster: &mut ClusterSubmission, first: bool, spec: JobSpec, count: u32) -> usize {
     let changes = if first {
         cluster.template = spec;
         None
     } else {
         spec::difference(&cluster.template, spec)
     };
-    match cluster.procs.last_mut() {
-        Some(run) if run.changes == changes => run.count = run.count.saturating_add(count),
-        _ => cluster.procs.push(ProcRun { count, changes }),
+    if let Some(run) = cluster
+        .procs
+        .last_mut()
+        .filter(|run| run.changes == changes)
+    {
+        run.count = run.count.saturating_add(count);
+        return 0;
     }
+    let run = ProcRun { count, changes };
+    let bytes = run.encoded_len();
+    cluster.procs.push(run);
+    bytes
 }

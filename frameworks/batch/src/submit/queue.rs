@@ -1,5 +1,6 @@
 //! The forms of `queue`: how many jobs, over which items, under which names.
 
+use std::ops::Range;
 use std::path::Path;
 
 use super::SubmitError;
@@ -15,14 +16,60 @@ pub struct Plan {
     pub count: u32,
     /// Names of the item's parts.
     pub variables: Vec<String>,
-    /// The items, each with one value per variable.
-    pub items: Vec<Vec<String>>,
+    items: Items,
+}
+
+/// A list of items in one allocation: there can be a million.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Items {
+    text: String,
+    spans: Vec<Range<usize>>,
+}
+
+impl Items {
+    /// As HTCondor reads item files: blank lines are none, `#` begins an item like any other.
+    fn lines(text: String) -> Self {
+        let (mut spans, mut start) = (Vec::new(), 0);
+        for line in text.split_inclusive('\n') {
+            let end = start + line.trim_end().len();
+            let length = line.trim().len();
+            if length > 0 {
+                spans.push(end - length..end);
+            }
+            start += line.len();
+        }
+        Self { text, spans }
+    }
+}
+
+impl From<Vec<String>> for Items {
+    fn from(list: Vec<String>) -> Self {
+        let mut items = Self::default();
+        for item in list {
+            let start = items.text.len();
+            items.text.push_str(&item);
+            items.spans.push(start..items.text.len());
+        }
+        items
+    }
 }
 
 impl Plan {
     /// How many jobs it makes.
     pub fn jobs(&self) -> usize {
-        (self.count as usize).saturating_mul(self.items.len())
+        (self.count as usize).saturating_mul(self.rows())
+    }
+
+    /// How many items it has.
+    pub fn rows(&self) -> usize {
+        self.items.spans.len()
+    }
+
+    /// Replaces `values` with those of an item, one per variable.
+    pub fn values<'a>(&'a self, row: usize, values: &mut Vec<&'a str>) {
+        let span = self.items.spans.get(row).cloned().unwrap_or_default();
+        values.clear();
+        divide(&self.items.text[span], self.variables.len(), values);
     }
 }
 
@@ -63,7 +110,7 @@ pub fn plan(
         return Ok(Plan {
             count: count(&arguments).map_err(fail)?,
             variables: Vec::new(),
-            items: vec![Vec::new()],
+            items: vec![String::new()].into(),
         });
     };
     let (number, names) = head_parts(head);
@@ -83,26 +130,22 @@ pub fn plan(
         variables.push("Item".to_owned());
     }
     let (slice, rest) = take_slice(rest).map_err(fail)?;
-    let listed = match source {
-        Source::In => words(line, rest, items, macros)?,
+    let mut items: Items = match source {
+        Source::In => words(line, rest, items, macros)?.into(),
         Source::From => rows(line, rest, items, macros, world)?,
         Source::Matching(kind) => {
             let patterns = words(line, rest, items, macros)?;
-            matching(line, &patterns, kind, world)?
+            matching(line, &patterns, kind, world)?.into()
         }
     };
-    if listed.len() > super::JOBS_MAX {
+    if items.spans.len() > super::JOBS_MAX {
         return Err(fail(format!(
             "the list has {} items; at most {} are read",
-            listed.len(),
+            items.spans.len(),
             super::JOBS_MAX
         )));
     }
-    let picked = slice.apply(listed);
-    let items = picked
-        .into_iter()
-        .map(|item| divide(&item, variables.len()))
-        .collect();
+    items.spans = slice.apply(items.spans);
     Ok(Plan {
         count,
         variables,
@@ -205,7 +248,7 @@ struct Slice {
 }
 
 impl Slice {
-    fn apply(self, items: Vec<String>) -> Vec<String> {
+    fn apply<T>(self, items: Vec<T>) -> Vec<T> {
         let len = i64::try_from(items.len()).unwrap_or(i64::MAX);
         let at = |n: i64| if n < 0 { len.saturating_add(n) } else { n };
         let (start, end) = if self.index {
@@ -293,16 +336,16 @@ fn rows(
     items: Option<Vec<(usize, String)>>,
     macros: &Macros<'_>,
     world: &dyn World,
-) -> Result<Vec<String>, SubmitError> {
-    let mut out = Vec::new();
+) -> Result<Items, SubmitError> {
     if let Some(items) = items {
+        let mut out = Vec::new();
         for (at, text) in items {
             let text = macros.expand(&text, at)?;
             if !text.trim().is_empty() {
                 out.push(text.trim().to_owned());
             }
         }
-        return Ok(out);
+        return Ok(out.into());
     }
     let name = rest.trim();
     if name.is_empty() {
@@ -320,10 +363,7 @@ fn rows(
             SubmitError::new(line, format!("cannot read {}: {error}", path.display()))
         })?
     };
-    // As HTCondor reads item files: blank lines are none, `#` begins an item like any other.
-    let rows = text.lines().map(str::trim).filter(|row| !row.is_empty());
-    out.extend(rows.map(str::to_owned));
-    Ok(out)
+    Ok(Items::lines(text))
 }
 
 /// What programs put between the parts of an item, which may then hold blanks and commas.
@@ -331,27 +371,22 @@ const UNIT_SEPARATOR: char = '\x1F';
 
 /// One item as values of `n` variables: cut at blanks and commas, or at unit separators when there
 /// are any; the last takes the rest.
-fn divide(item: &str, n: usize) -> Vec<String> {
+fn divide<'a>(item: &'a str, n: usize, values: &mut Vec<&'a str>) {
     if item.contains(UNIT_SEPARATOR) {
         let parts = item.splitn(n, UNIT_SEPARATOR);
-        let mut out: Vec<String> = parts
-            .map(|part| part.trim_matches([' ', '\t']).to_owned())
-            .collect();
-        out.resize(n, String::new());
-        return out;
+        values.extend(parts.map(|part| part.trim_matches([' ', '\t'])));
+        return values.resize(n, "");
     }
-    let mut out = Vec::with_capacity(n);
     let mut rest = item.trim();
     for _ in 1..n {
         let end = rest
             .find(|c: char| c == ',' || c.is_whitespace())
             .unwrap_or(rest.len());
         let (value, after) = rest.split_at(end);
-        out.push(value.to_owned());
+        values.push(value);
         rest = after.strip_prefix(',').unwrap_or(after).trim_start();
     }
-    out.push(rest.to_owned());
-    out
+    values.push(rest);
 }
 
 fn matching(

@@ -90,6 +90,11 @@ pub const PROC: &str = "#pRoCiD#";
 /// What `$(Node)` is until the nodes of a parallel job start, as in HTCondor.
 pub const NODE: &str = "#pArAlLeLnOdE#";
 
+/// Whether the jobs of a cluster with this template are materialized on demand.
+pub const fn is_late(template: &JobSpec) -> bool {
+    template.max_running.is_some() || template.max_idle.is_some()
+}
+
 /// The whole description of job `proc`.
 pub fn of_proc(template: &JobSpec, changes: Option<&JobSpec>, proc: u32) -> JobSpec {
     let mut spec = changes.map_or_else(|| template.clone(), |changes| overlay(template, changes));

@@ -38,11 +38,19 @@ pub(super) fn file_transfer(value: &str) -> Result<FileTransfer, String> {
     }
 }
 
-/// Whether output files come back only after a success.
-pub(super) fn on_success(value: &str) -> Result<bool, String> {
+/// When output files are transferred.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum When {
+    Exit,
+    ExitOrEvict,
+    Success,
+}
+
+pub(super) fn when(value: &str) -> Result<When, String> {
     match value.to_ascii_lowercase().as_str() {
-        "on_exit" | "on_exit_or_evict" => Ok(false),
-        "on_success" => Ok(true),
+        "on_exit" => Ok(When::Exit),
+        "on_exit_or_evict" => Ok(When::ExitOrEvict),
+        "on_success" => Ok(When::Success),
         _ => Err(format!(
             "{:?} is none of ON_EXIT, ON_EXIT_OR_EVICT and ON_SUCCESS",
             shorten(value)

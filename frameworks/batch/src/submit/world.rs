@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use allotment_types::text;
 
@@ -66,6 +67,8 @@ pub struct Machine {
     folder: PathBuf,
     now: jiff::Timestamp,
     set: BTreeMap<String, String>,
+    /// The output of commands: a file is expanded twice, and each must run only once.
+    printed: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 impl Machine {
@@ -75,6 +78,7 @@ impl Machine {
             folder,
             now,
             set: BTreeMap::new(),
+            printed: Arc::default(),
         }
     }
 
@@ -113,10 +117,10 @@ impl World for Machine {
 
     fn read(&self, path: &Path) -> io::Result<String> {
         let size = std::fs::metadata(path)?.len();
-        if size > super::TEXT_MAX as u64 {
+        if size > super::LIST_MAX as u64 {
             return Err(io::Error::other(format!(
                 "it has {size} bytes; at most {} are read",
-                super::TEXT_MAX
+                super::LIST_MAX
             )));
         }
         let bytes = std::fs::read(path)?;
@@ -156,6 +160,10 @@ impl World for Machine {
     }
 
     fn run(&self, command: &str) -> io::Result<String> {
+        let mut printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(text) = printed.get(command) {
+            return Ok(text.clone());
+        }
         let mut shell = std::process::Command::new("/bin/sh");
         shell.args(["-c", command]).current_dir(&self.folder);
         let output = shell.stdin(std::process::Stdio::null()).output()?;
@@ -165,6 +173,7 @@ impl World for Machine {
             return Err(io::Error::other(said));
         }
         let text = text::decode(&output.stdout).map_err(io::Error::other)?;
+        printed.insert(command.to_owned(), text.to_string());
         Ok(text.into_owned())
     }
 

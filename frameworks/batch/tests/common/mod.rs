@@ -28,6 +28,7 @@ pub(crate) fn settings() -> Settings {
         container_user: Some("1000:1000".to_owned()),
         limits: [("db".to_owned(), 2000)].into(),
         unreachable_grace: std::time::Duration::from_secs(60),
+        sharing: allotment_batch::core::sharing::Sharing::default(),
     }
 }
 

@@ -133,6 +133,7 @@ fn refuse_wants(reader: &mut Reader<'_, '_>) {
 pub(super) fn number(universe: &str) -> Option<u32> {
     match universe.to_ascii_lowercase().as_str() {
         "scheduler" | "7" => Some(7),
+        "java" | "10" => Some(crate::core::java::UNIVERSE),
         "parallel" | "11" => Some(PARALLEL),
         "local" | "12" => Some(12),
         _ => None,
@@ -146,7 +147,7 @@ fn universe(value: &str) -> Result<Universe, String> {
         "docker" => Ok(Universe::Docker),
         "container" => Ok(Universe::Container),
         _ => Err(format!(
-            "universe {:?} is not supported yet; vanilla, docker, container, parallel, local and scheduler are",
+            "universe {:?} is not supported yet; vanilla, docker, container, java, parallel, local and scheduler are",
             shorten(value)
         )),
     }

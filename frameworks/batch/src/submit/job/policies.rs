@@ -228,6 +228,16 @@ impl Builder<'_> {
                 )),
                 _ => {
                     let place = transfers::place(&folder, place);
+                    let file = text(&Path::new(&folder).join(name));
+                    let is_standard = matches!(name, "_condor_stdout" | "_condor_stderr")
+                        || [spec.output(), spec.error()].contains(&file.as_str());
+                    if is_standard && !place.starts_with('/') {
+                        let problem = format!(
+                            "{name} is the job's `output` or `error`, which cannot go to a URL; \
+                             remap it to a path"
+                        );
+                        reader.refuse(Command::TransferOutputRemaps, &problem);
+                    }
                     let around = Path::new(&place)
                         .parent()
                         .filter(|_| place.starts_with('/'));
@@ -289,7 +299,7 @@ fn also(policies: &mut Vec<(String, String)>, attribute: &str, condition: String
 }
 
 /// `sw_licence, db:2`: names, and how much of each a job takes.
-fn limits(value: &str) -> Result<Option<JobVariables>, String> {
+pub(in crate::submit) fn limits(value: &str) -> Result<Option<JobVariables>, String> {
     let mut items: Vec<JobVariable> = Vec::new();
     for item in list(unquoted(value)) {
         let (name, much) = item.split_once(':').unwrap_or((item, "1"));

@@ -23,10 +23,13 @@ impl Macros<'_> {
         let mut rest = text;
         while let Some(at) = rest.find('$') {
             out.push_str(rest.get(..at).unwrap_or_default());
+            let from_dollar = rest.get(at..).unwrap_or_default();
+            let reference = |after: &str| &from_dollar[..from_dollar.len() - after.len()];
             rest = rest.get(at + 1..).unwrap_or_default();
             // `$$(Name)` is filled in from the machine that will run the job.
             if let Some((inside, after)) = rest.strip_prefix('$').and_then(parenthesized) {
-                out.push_str(&self.for_machine(&self.expand_at(inside, depth + 1)?));
+                let expand = || Ok(Some(self.for_machine(&self.expand_at(inside, depth + 1)?)));
+                out.extend(self.tracked(reference(after), expand)?);
                 rest = after;
                 continue;
             }
@@ -38,11 +41,16 @@ impl Macros<'_> {
                 out.push('$');
                 continue;
             };
-            let value = if name.is_empty() {
+            let value = if name.is_empty() && self.is_tracking() && self.may_vary(inside) {
+                self.tracked(reference(after), || self.variable(inside, depth))?
+            } else if name.is_empty() {
                 self.variable(inside, depth)?
             } else {
                 let marks = self.marks.get();
-                let value = self.function(name, inside, depth)?;
+                let draws = &self.tracking.draws;
+                draws.update(|n| n + usize::from(name.starts_with("RANDOM_")));
+                let value =
+                    self.tracked(reference(after), || self.function(name, inside, depth))?;
                 if marks != self.marks.get() {
                     self.live_used.set(true);
                 }
@@ -59,6 +67,12 @@ impl Macros<'_> {
         }
         out.push_str(rest);
         Ok(out)
+    }
+
+    /// Whether `$(inside)` can mean another text for each job.
+    fn may_vary(&self, inside: &str) -> bool {
+        let name = inside.split(':').next().unwrap_or_default();
+        inside.contains('$') || self.live.contains_key(&name.to_ascii_lowercase())
     }
 
     /// `$$(inside)`; its value where that needs no machine, as in `$$([$(Process) + 1])`.

@@ -1,0 +1,192 @@
+//! Changes to the description of submitted jobs. They apply from the next run on.
+
+use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
+use prost::Message as _;
+
+use super::job::{JobKey, State};
+use super::plugins::scheme;
+use super::submit::{check_length, check_spec};
+use super::{Answer, Core, Refusal, Ticket};
+use crate::submit::{edit, spec};
+
+/// The most bytes of edits that one job accumulates.
+const EDITS_MAX: usize = 1024 * 1024;
+
+/// `before` with `changes` on top. Attributes and policies are merged by name.
+pub(super) fn merged(before: &JobSpec, changes: &JobSpec) -> JobSpec {
+    let merge = |before: &Option<JobVariables>, changes: &Option<JobVariables>| {
+        let mut all = before.clone();
+        for one in changes.iter().flat_map(|list| &list.items) {
+            let items = &mut all.get_or_insert_default().items;
+            let is_it = |known: &&mut JobVariable| known.name.eq_ignore_ascii_case(&one.name);
+            match items.iter_mut().find(is_it) {
+                Some(known) => known.clone_from(one),
+                None => items.push(one.clone()),
+            }
+        }
+        all
+    };
+    JobSpec {
+        attributes: merge(&before.attributes, &changes.attributes),
+        policies: merge(&before.policies, &changes.policies),
+        ..spec::overlay(before, changes)
+    }
+}
+
+/// The paths of a job that are relative to its initial directory in HTCondor.
+fn paths(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
+    let inputs = spec
+        .transfer_input
+        .iter_mut()
+        .flat_map(|list| &mut list.items);
+    let remaps = spec
+        .output_remaps
+        .iter_mut()
+        .flat_map(|list| &mut list.items);
+    let single = [&mut spec.input, &mut spec.output, &mut spec.error];
+    (inputs.chain(remaps.map(|remap| &mut remap.value))).chain(single.into_iter().flatten())
+}
+
+/// The description of a job after `changes`, whose paths may be relative.
+pub(crate) fn applied(current: &JobSpec, changes: &JobSpec) -> JobSpec {
+    let (mut current, mut changes) = (current.clone(), changes.clone());
+    let old = format!("{}/", current.initial_dir().trim_end_matches('/'));
+    let new = changes.initial_dir.as_deref().unwrap_or(&old);
+    let new = format!("{}/", new.trim_end_matches('/'));
+    for path in paths(&mut current).filter(|path| new != old && path.starts_with(&old)) {
+        path.replace_range(..old.len(), &new);
+    }
+    let resolve = |path: &mut String| {
+        if !path.is_empty() && !path.starts_with('/') && scheme(path).is_none() {
+            path.insert_str(0, &new);
+        }
+    };
+    paths(&mut changes).for_each(resolve);
+    changes.log.iter_mut().for_each(resolve);
+    if current.transfer_executable != Some(false) {
+        changes.executable.iter_mut().for_each(resolve);
+    }
+    // An expression would replace the new amount before the next run.
+    let amounts = [
+        ("RequestCpus", changes.cpus_milli),
+        ("RequestMemory", changes.memory_mib),
+        ("RequestDisk", changes.disk_kib),
+    ];
+    if let Some(requests) = &mut current.requests {
+        let is_set = |name: &str| amounts.iter().any(|(it, n)| *it == name && n.is_some());
+        requests.items.retain(|request| !is_set(&request.name));
+    }
+    merged(&current, &changes)
+}
+
+/// Validates changes, and turns attributes such as `Args` into the fields that they stand for.
+pub(super) fn checked(changes: JobSpec) -> Result<JobSpec, String> {
+    let changes = edit::interpreted(changes)?;
+    let other = JobSpec {
+        executable: None,
+        arguments: None,
+        environment: None,
+        initial_dir: None,
+        input: None,
+        output: None,
+        error: None,
+        log: None,
+        cpus_milli: None,
+        memory_mib: None,
+        disk_kib: None,
+        gpus: None,
+        transfer_input: None,
+        transfer_output: None,
+        output_remaps: None,
+        max_retries: None,
+        success_exit_code: None,
+        priority: None,
+        attributes: None,
+        runtime_seconds: None,
+        requirements: None,
+        rank: None,
+        policies: None,
+        limits: None,
+        max_running: None,
+        max_idle: None,
+        ..changes.clone()
+    };
+    if other != JobSpec::default() || changes == JobSpec::default() {
+        return Err(
+            "the request changes nothing, or a part of a job that is fixed at submission; remove \
+             the job and submit it again"
+                .to_owned(),
+        );
+    }
+    let anywhere = JobSpec {
+        initial_dir: Some("/".to_owned()),
+        ..JobSpec::default()
+    };
+    check_spec(&applied(&anywhere, &changes))?;
+    check_length(&changes, &anywhere)?;
+    Ok(changes)
+}
+
+impl Core {
+    pub(super) fn on_edit(&mut self, ticket: Ticket, selection: &JobSelection, changes: JobSpec) {
+        let answer = self.edit_all(selection, changes);
+        self.reply(ticket, answer.unwrap_or_else(Answer::Refused));
+    }
+
+    pub(super) fn edit_all(
+        &mut self,
+        selection: &JobSelection,
+        changes: JobSpec,
+    ) -> Result<Answer, Refusal> {
+        let changes = checked(changes).map_err(Refusal::Invalid)?;
+        let keys = self.select(selection)?;
+        let too_large = |key: &&JobKey| {
+            let edits = self.jobs.get(key).and_then(|job| job.edits.as_deref());
+            edits.map_or(0, JobSpec::encoded_len) + changes.encoded_len() > EDITS_MAX
+        };
+        if let Some(key) = keys.iter().find(too_large) {
+            return Err(Refusal::Invalid(format!(
+                "the edits of job {key} would exceed {EDITS_MAX} bytes; keep large values in files"
+            )));
+        }
+        let (mut changed, mut unchanged) = (0, 0);
+        for key in keys {
+            if self.edit(key, &changes) {
+                changed += 1;
+            } else {
+                unchanged += 1;
+            }
+        }
+        for id in self.whole_clusters(selection) {
+            if self.edit_factory(id, &changes) {
+                changed = changed.max(1);
+            }
+        }
+        Ok(Answer::Acted { changed, unchanged })
+    }
+
+    pub(super) fn edit(&mut self, key: JobKey, changes: &JobSpec) -> bool {
+        let (Some(cluster), Some(job)) = (self.clusters.get(&key.cluster), self.jobs.get(&key))
+        else {
+            return false;
+        };
+        let current = job.spec(key, cluster);
+        let edited = applied(&current, changes);
+        if edited == current {
+            return false;
+        }
+        let edits = spec::difference(&cluster.spec(key.proc), edited).unwrap_or_default();
+        let (submitted, is_idle) = (cluster.submitted, job.state == State::Idle);
+        if is_idle {
+            self.idle.remove(job.size, job.priority, submitted, key);
+        }
+        self.look_after(key.cluster, [changes]);
+        self.set_edits(key, edits);
+        if let Some(job) = self.jobs.get(&key).filter(|_| is_idle) {
+            self.idle.insert(job.size, job.priority, submitted, key);
+            self.asking.woken = true;
+        }
+        self.persist_job(key);
+        true
+    }
+}

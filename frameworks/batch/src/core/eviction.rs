@@ -1,0 +1,121 @@
+//! Stopping a run whose files matter to the next one.
+//!
+//! A job may save its state when it gets SIGTERM. If it runs in its initial directory, or with
+//! `ON_EXIT_OR_EVICT`, it must not start again before it has exited and its files are stored. Its
+//! hold is visible and logged at once.
+
+use allotment_framework_sdk::Call;
+use allotment_types::Timestamp;
+
+use super::Core;
+use super::actions::HELD_BY_USER;
+use super::event_log::Event;
+use super::job::{Job, JobKey, Running, State};
+
+/// A run that was told to stop. The job's `reason` says why.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Eviction {
+    /// The code and subcode with which the job is held afterwards; `None`: it becomes idle.
+    pub hold: Option<(u32, u32)>,
+}
+
+impl Core {
+    /// Whether the files of the job's run are stored when it is evicted.
+    pub(super) fn saves_on_eviction(&self, key: JobKey) -> bool {
+        let found = self.jobs.get(&key).zip(self.clusters.get(&key.cluster));
+        found.is_some_and(|(job, cluster)| {
+            job.size.nodes == 0 && job.spec(key, cluster).output_on_evict()
+        })
+    }
+
+    /// Logs event 004 if the job has a run that started and was not evicted before.
+    pub(super) fn log_eviction(&mut self, now: Timestamp, key: JobKey, reason: &str) {
+        let running = self.jobs.get(&key).and_then(Job::running);
+        if running.is_some_and(|it| it.run.started.is_some() && it.eviction.is_none()) {
+            self.log(now, key, Event::Evicted { reason });
+        }
+    }
+
+    /// Tells the job's run to stop if its end must be waited for, and returns whether it must.
+    pub(super) fn begin_eviction(
+        &mut self,
+        now: Timestamp,
+        key: JobKey,
+        hold: Option<(u32, u32)>,
+        reason: &str,
+    ) -> bool {
+        let saves = self.saves_on_eviction(key);
+        let waits = |job: &Job| {
+            job.running().is_some_and(|it| {
+                let matters = job.size.nodes == 0 && (saves || it.run.direct.any());
+                it.eviction.is_some() || (matters && it.ending.is_none())
+            })
+        };
+        if !self.jobs.get(&key).is_some_and(waits) {
+            return false;
+        }
+        self.kill_run(key);
+        if hold.is_none_or(|(code, _)| code == HELD_BY_USER) {
+            self.log_eviction(now, key, reason);
+        }
+        self.mark_evicted(now, key, hold, reason);
+        if let Some((code, subcode)) = hold {
+            let held = Event::Held {
+                reason,
+                code,
+                subcode,
+            };
+            self.log(now, key, held);
+        }
+        true
+    }
+
+    pub(super) fn mark_evicted(
+        &mut self,
+        now: Timestamp,
+        key: JobKey,
+        hold: Option<(u32, u32)>,
+        reason: &str,
+    ) {
+        let Some(job) = self.jobs.get_mut(&key) else {
+            return;
+        };
+        if let Some(running) = job.running_mut() {
+            running.eviction = Some(Eviction { hold });
+        }
+        job.holds = job.holds.saturating_add(hold.is_some().into());
+        job.since = now;
+        job.reason = Some(reason.into());
+        self.persist_job(key);
+    }
+
+    /// The job was released before its run had ended.
+    pub(super) fn cancel_hold(&mut self, now: Timestamp, key: JobKey) {
+        self.mark_evicted(now, key, None, "it was held and released");
+    }
+
+    pub(super) fn kill_run(&mut self, key: JobKey) {
+        if let Some(running) = self.jobs.get(&key).and_then(Job::running) {
+            self.call(Call::Kill {
+                task: running.run.task.clone(),
+                agent: Some(running.run.agent.clone()),
+                grace: None,
+            });
+        }
+    }
+
+    /// Holds or requeues a job whose evicted run is over. False if the run was not evicted.
+    pub(super) fn end_eviction(&mut self, now: Timestamp, key: JobKey, run: &Running) -> bool {
+        let (Some(eviction), Some(job)) = (run.eviction, self.jobs.get_mut(&key)) else {
+            return false;
+        };
+        if let Some((code, subcode)) = eviction.hold {
+            job.state = State::Held { code, subcode };
+            self.persist_job(key);
+        } else {
+            let reason = job.reason.clone();
+            self.make_idle(now, key, reason);
+        }
+        true
+    }
+}

@@ -1,0 +1,241 @@
+//! Late materialization: a cluster with `max_materialize` or `max_idle` creates its jobs on demand.
+//!
+//! A job that is not materialized has no state, no events and no history. It costs only its
+//! description.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_proto::allot::{JobSpec, JobView};
+use allotment_types::Timestamp;
+
+use super::event_log::Event;
+use super::job::{Cluster, Job, JobKey};
+use super::{Action, Core, Effect, Record, edits};
+
+/// The durable state of a factory.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StoredFactory {
+    /// The number of the next job.
+    #[prost(uint32, tag = "1")]
+    pub next: u32,
+    /// The whole cluster was held.
+    #[prost(bool, tag = "2")]
+    pub paused: bool,
+    /// Edits of the whole cluster, which later jobs get too.
+    #[prost(message, optional, tag = "3")]
+    pub edits: Option<JobSpec>,
+}
+
+#[derive(Debug)]
+struct Factory {
+    stored: StoredFactory,
+    /// Its jobs that have started and not ended. As in HTCondor, they do not count for `max_idle`.
+    started: BTreeSet<u32>,
+}
+
+/// The clusters that materialize jobs on demand.
+#[derive(Debug, Default)]
+pub(super) struct Factories {
+    all: BTreeMap<u32, Factory>,
+    /// Those that may have room for more jobs.
+    due: BTreeSet<u32>,
+}
+
+/// Why a factory creates no job now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    Done,
+    Paused,
+    Jobs(u32),
+    Idle(u32),
+    QueueFull,
+}
+
+fn has_started(job: &Job) -> bool {
+    job.running().is_some() || (job.starts > 0 && job.hold().is_some())
+}
+
+impl Factory {
+    fn stop(&self, cluster: &Cluster) -> Option<Stop> {
+        let limit = |of: fn(&JobSpec) -> Option<u32>| {
+            let edited = self.stored.edits.as_ref().and_then(of);
+            edited.or_else(|| of(&cluster.template)).unwrap_or(u32::MAX)
+        };
+        let (max_jobs, max_idle) = (limit(|s| s.max_running), limit(|s| s.max_idle));
+        let present = self.stored.next - cluster.completed - cluster.failed - cluster.removed;
+        let idle = (present as usize).saturating_sub(self.started.len());
+        if self.stored.next >= cluster.total {
+            Some(Stop::Done)
+        } else if self.stored.paused {
+            Some(Stop::Paused)
+        } else if present >= max_jobs {
+            Some(Stop::Jobs(max_jobs))
+        } else {
+            (idle >= max_idle as usize).then_some(Stop::Idle(max_idle))
+        }
+    }
+}
+
+impl Core {
+    /// Lets a cluster that was just admitted create the rest of its jobs on demand.
+    pub(super) fn add_factory(&mut self, id: u32, stored: StoredFactory) {
+        let started = self.jobs.of(id, 0).filter(|(_, job)| has_started(job));
+        let started = started.map(|(key, _)| key.proc).collect();
+        self.factories.all.insert(id, Factory { stored, started });
+        self.factories.due.insert(id);
+    }
+
+    /// A job changed or ended.
+    pub(super) fn note_for_factory(&mut self, key: JobKey) {
+        let Some(factory) = self.factories.all.get_mut(&key.cluster) else {
+            return;
+        };
+        if self.jobs.get(&key).is_some_and(has_started) {
+            factory.started.insert(key.proc);
+        } else {
+            factory.started.remove(&key.proc);
+        }
+        self.factories.due.insert(key.cluster);
+    }
+
+    /// The jobs of a cluster that are not materialized yet.
+    pub fn unmaterialized(&self, id: u32) -> std::ops::Range<u32> {
+        let found = self.factories.all.get(&id).zip(self.clusters.get(&id));
+        found.map_or(0..0, |(factory, cluster)| {
+            factory.stored.next..cluster.total
+        })
+    }
+
+    fn stop_of(&self, id: u32) -> Option<Stop> {
+        let Some((factory, cluster)) = self.factories.all.get(&id).zip(self.clusters.get(&id))
+        else {
+            return Some(Stop::Done);
+        };
+        let is_full = self.jobs.len() as u64 >= self.settings.queue_max;
+        factory.stop(cluster).or(is_full.then_some(Stop::QueueFull))
+    }
+
+    /// Creates all jobs for which there is room.
+    pub(super) fn materialize(&mut self, now: Timestamp) {
+        for id in std::mem::take(&mut self.factories.due) {
+            let first = self.unmaterialized(id).start;
+            let stop = loop {
+                match self.stop_of(id) {
+                    Some(stop) => break stop,
+                    None => self.materialize_next(now, id),
+                }
+            };
+            if self.unmaterialized(id).start > first {
+                self.persist_factory(id);
+            }
+            // The end of any job makes room in the queue.
+            if stop == Stop::QueueFull {
+                self.factories.due.insert(id);
+            }
+        }
+    }
+
+    fn materialize_next(&mut self, now: Timestamp, id: u32) {
+        let Some(factory) = self.factories.all.get_mut(&id) else {
+            return;
+        };
+        let (proc, edits) = (factory.stored.next, factory.stored.edits.clone());
+        factory.stored.next += 1;
+        let Some(cluster) = self.clusters.remove(&id) else {
+            return;
+        };
+        let key = JobKey { cluster: id, proc };
+        let mut job = self.as_submitted((id, &cluster), proc);
+        self.enter(key, &mut job, cluster.submitted);
+        self.jobs.push(key, job);
+        self.clusters.insert(id, cluster);
+        if let Some(edits) = edits {
+            self.edit(key, &edits);
+        }
+        self.log_submission(now, id, proc..proc + 1);
+    }
+
+    pub(super) fn persist_factory(&mut self, id: u32) {
+        if let Some(factory) = self.factories.all.get(&id) {
+            let stored = Box::new(factory.stored.clone());
+            self.out.persist.push(Record::Factory(id, stored));
+        }
+    }
+
+    /// Applies an action on a whole cluster to its factory, after its jobs. True if that changed it.
+    pub(super) fn act_on_factory(
+        &mut self,
+        now: Timestamp,
+        id: u32,
+        action: Action,
+        reason: &str,
+    ) -> bool {
+        let procs = self.unmaterialized(id);
+        let factory = self.factories.all.get_mut(&id);
+        let Some(factory) = factory.filter(|_| !procs.is_empty()) else {
+            return false;
+        };
+        let event = match (action, factory.stored.paused) {
+            (Action::Remove, _) => {
+                if let Some(cluster) = self.clusters.get_mut(&id) {
+                    cluster.removed += procs.end - procs.start;
+                }
+                self.out.then.push(Effect::Dropped(id, procs));
+                self.close_if_done(now, id);
+                return true;
+            }
+            (Action::Hold, false) => Event::FactoryPaused { reason },
+            (Action::Release, true) => Event::FactoryResumed { reason },
+            _ => return false,
+        };
+        factory.stored.paused = action == Action::Hold;
+        self.factories.due.insert(id);
+        self.persist_factory(id);
+        self.log_cluster(now, id, event);
+        true
+    }
+
+    /// Remembers an edit of a whole cluster for its later jobs. True if it has any.
+    pub(super) fn edit_factory(&mut self, id: u32, changes: &JobSpec) -> bool {
+        let has_more = !self.unmaterialized(id).is_empty();
+        let Some(factory) = self.factories.all.get_mut(&id).filter(|_| has_more) else {
+            return false;
+        };
+        let before = factory.stored.edits.take().unwrap_or_default();
+        factory.stored.edits = Some(edits::merged(&before, changes));
+        self.factories.due.insert(id);
+        self.persist_factory(id);
+        true
+    }
+
+    /// Logs the end of a cluster that has a factory, and forgets the factory.
+    pub(super) fn end_factory(&mut self, now: Timestamp, id: u32) {
+        let is_complete = self.unmaterialized(id).is_empty();
+        if let Some(factory) = self.factories.all.remove(&id) {
+            let jobs = factory.stored.next;
+            self.log_cluster(now, id, Event::ClusterRemoved { jobs, is_complete });
+        }
+    }
+
+    /// A job that is not materialized yet, with the reason.
+    pub fn preview(&self, key: JobKey) -> Option<JobView> {
+        let id = key.cluster;
+        let pending = self.unmaterialized(id);
+        let cluster = self.clusters.get(&id)?;
+        if !pending.contains(&key.proc) {
+            return None;
+        }
+        let why = match self.stop_of(id)? {
+            Stop::Paused => format!("its cluster is held; run `allot job release {id}`"),
+            Stop::Jobs(max) => format!("max_materialize allows {max} jobs in the queue at a time"),
+            Stop::Idle(max) => format!("max_idle allows {max} idle jobs at a time"),
+            Stop::QueueFull | Stop::Done => "the queue is full".to_owned(),
+        };
+        let (size, priority) = cluster.asks(key.proc, None, self.settings.default_memory_mib);
+        let mut job = Job::new(size, priority, cluster.submitted);
+        let next = pending.start;
+        job.reason =
+            Some(format!("it is not materialized yet (the next is {id}.{next}): {why}").into());
+        Some(self.view(key, &job, cluster))
+    }
+}

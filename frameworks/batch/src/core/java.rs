@@ -1,0 +1,40 @@
+//! The Java universe: a class or jar file becomes a command line of the agent's `java`.
+
+use allotment_proto::allot::{JobSpec, StringList};
+
+use super::launch::base_name;
+
+/// HTCondor's number of the universe.
+pub(crate) const UNIVERSE: u32 = 10;
+
+/// Makes a Java job an ordinary one. Its files are inputs unless it runs `in_place`.
+pub(super) fn as_command(spec: &mut JobSpec, in_place: bool) {
+    let Some(java) = spec.java.take() else {
+        return;
+    };
+    let code = spec.executable.replace("java".to_owned());
+    let mut files = java.jar_files;
+    if let Some(code) = code.filter(|code| !files.contains(code)) {
+        files.push(code);
+    }
+    let entries = files
+        .iter()
+        .filter_map(|file| match (file.ends_with(".class"), in_place) {
+            (true, true) => file.rsplit_once('/').map(|(folder, _)| folder),
+            (true, false) => None,
+            (false, true) => Some(file.as_str()),
+            (false, false) => Some(base_name(file)),
+        });
+    let entries = entries.filter(|entry| *entry != spec.initial_dir());
+    let class_path: Vec<&str> = std::iter::once(".").chain(entries).collect();
+    let mut items = vec!["-classpath".to_owned(), class_path.join(":")];
+    items.extend(java.vm_arguments);
+    items.extend(spec.arguments.take().unwrap_or_default().items);
+    spec.arguments = Some(StringList { items });
+    if !in_place && spec.transfer_executable != Some(false) {
+        let inputs = &mut spec.transfer_input.get_or_insert_default().items;
+        files.retain(|file| !inputs.contains(file));
+        inputs.extend(files);
+    }
+    spec.transfer_executable = Some(false);
+}

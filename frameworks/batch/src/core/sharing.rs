@@ -1,0 +1,97 @@
+//! Whether a run uses the submitter's files directly or gets copies in its sandbox.
+
+use allotment_framework_sdk::Offer;
+use allotment_proto::allot::{FileTransfer, JobSpec};
+use allotment_types::AttributeValue;
+
+use super::job::file_transfer;
+use super::launch::base_name;
+
+/// The agent attribute that names its shared file system.
+pub const FILE_SYSTEM_DOMAIN: &str = "FileSystemDomain";
+
+/// What the queue knows about shared file systems.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Sharing {
+    /// Agents with this `FileSystemDomain` see the queue's files.
+    pub domain: Option<String>,
+    /// Jobs without an owner's account run as the queue's Unix user, who accesses their files.
+    pub runs_as_queue: bool,
+}
+
+/// Which of the submitter's files a run uses without a transfer.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Direct {
+    /// It starts in its initial directory, and no files are copied.
+    #[prost(bool, tag = "1")]
+    pub directory: bool,
+    /// It writes `output` itself.
+    #[prost(bool, tag = "2")]
+    pub output: bool,
+    /// It writes `error` itself.
+    #[prost(bool, tag = "3")]
+    pub error: bool,
+}
+
+impl Direct {
+    /// Whether it uses any.
+    pub const fn any(self) -> bool {
+        self.directory || self.output || self.error
+    }
+}
+
+/// Whether an input is the job's X.509 proxy, which is always copied.
+pub(super) fn is_proxy(spec: &JobSpec, input: &str) -> bool {
+    let mut variables = spec.environment.iter().flat_map(|list| &list.items);
+    variables.any(|variable| {
+        let name = variable.value.strip_prefix("${MESOS_SANDBOX}/");
+        variable.name == "X509_USER_PROXY" && name == Some(base_name(input))
+    })
+}
+
+/// Whether a job says anything that has an effect only when files are transferred.
+fn expects_transfer(spec: &JobSpec) -> bool {
+    let mut inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
+    inputs.any(|input| !is_proxy(spec, input))
+        || spec.transfer_output.is_some()
+        || spec.output_remaps.is_some()
+        || spec.output_destination.is_some()
+        || spec.checkpoint_exit_code.is_some()
+}
+
+impl Sharing {
+    /// Decides for a run on `offer`, whose agent `is_near` if it is on the queue's machine.
+    pub(super) fn direct(&self, spec: &JobSpec, offer: &Offer, is_near: bool) -> Direct {
+        let mut attributes = offer.attributes.iter();
+        let domain = attributes.find(|it| it.name.eq_ignore_ascii_case(FILE_SYSTEM_DOMAIN));
+        let declared = self.domain.as_ref().zip(domain);
+        let in_domain = declared.map(|(own, other)| match &other.value {
+            AttributeValue::Text(name) => own.eq_ignore_ascii_case(name),
+            AttributeValue::Scalar(number) => *own == number.to_string(),
+            AttributeValue::Ranges(_) | AttributeValue::Set(_) => false,
+        });
+        let has_access = spec.user.is_some() || self.runs_as_queue;
+        let is_shared = in_domain.unwrap_or(is_near && has_access);
+        // An image hides the machine's files, and has no shell to redirect output.
+        let is_plain = spec.container.is_none() && spec.spool.is_none();
+        let mode = file_transfer(spec);
+        let directory = match mode {
+            FileTransfer::No => true,
+            FileTransfer::Yes => false,
+            FileTransfer::IfNeeded => {
+                is_plain && is_shared && (in_domain.is_some() || !expects_transfer(spec))
+            }
+        };
+        let can_write = is_plain && (is_shared || (mode == FileTransfer::No && has_access));
+        let writes =
+            |path: &str, streams: bool| can_write && !path.is_empty() && (directory || streams);
+        let is_one_file = spec.output == spec.error;
+        let streams =
+            |own: bool| own || (is_one_file && (spec.stream_output() || spec.stream_error()));
+        Direct {
+            directory,
+            output: writes(spec.output(), streams(spec.stream_output())),
+            error: writes(spec.error(), streams(spec.stream_error())),
+        }
+    }
+}

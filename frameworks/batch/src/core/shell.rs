@@ -1,0 +1,141 @@
+//! The shell around a job without an image: it writes the ads, changes directory and redirects.
+//!
+//! If it cannot start the job, it leaves a file in the sandbox whose name says why. The agent lists
+//! the sandbox in its last update, so the queue learns the cause without another request.
+
+use std::collections::BTreeMap;
+
+use allotment_framework_sdk::Command;
+use allotment_proto::allot::{JobSpec, SandboxSummary};
+
+use super::launch::{ARCHIVE, JOB_AD, MACHINE_AD, Program};
+
+/// Followed by the step that failed and an errno.
+const FAILED: &str = "_condor_failed_";
+
+/// Makes `TMPDIR` a short link to the sandbox, whose own path is longer than the 107 bytes that the name of a
+/// Unix socket may have: Python's `multiprocessing` fails there. Where the link cannot be made safely, the
+/// path stays. One run in 256 removes the links of sandboxes that are gone.
+const SHORTEN: &str = "{ _condor_links=${_CONDOR_LINK%/*}; \
+    [ -d $_condor_links ] || /bin/mkdir -m 700 $_condor_links; \
+    if [ -O $_condor_links ] && [ ! -L $_condor_links ]; then \
+    /bin/ln -sn \"$TMPDIR\" $_CONDOR_LINK && TMPDIR=$_CONDOR_LINK; \
+    case $_CONDOR_LINK in *00) /usr/bin/find $_condor_links -maxdepth 1 -xtype l -delete;; esac; \
+    fi; } 2> /dev/null; unset _CONDOR_LINK; ";
+
+/// What the shell does besides what the [`Program`] says.
+pub(super) struct Setup<'a> {
+    pub(super) has_inputs: bool,
+    /// The short link for `TMPDIR`.
+    pub(super) link: &'a str,
+    /// The files that the job writes itself, for standard output and error.
+    pub(super) outputs: [Option<&'a str>; 2],
+    /// The job continues from a checkpoint, so its output is kept.
+    pub(super) appends: bool,
+}
+
+/// The command of a job without an image. Paths travel in `env`, never in the script.
+pub(super) fn command(
+    program: Program,
+    setup: &Setup<'_>,
+    env: &mut BTreeMap<String, String>,
+) -> Command {
+    let mut script = String::new();
+    if setup.has_inputs {
+        script += &format!("for a in {ARCHIVE}*; do [ -f \"$a\" ] && rm -f \"$a\"; done; ");
+    }
+    if let Some([job, machine]) = program.ads {
+        // Not worth a process for a tool of the system that is given nothing to run.
+        let is_bare = program.arguments.is_empty()
+            && program.stdin.is_none()
+            && ["/bin/", "/usr/bin/"]
+                .iter()
+                .any(|folder| program.path.starts_with(folder));
+        if !is_bare && env.get("TMPDIR") == env.get("_CONDOR_SCRATCH_DIR") {
+            script.push_str(SHORTEN);
+            env.insert("_CONDOR_LINK".to_owned(), setup.link.to_owned());
+        }
+        script += &format!(
+            "{{ printf %s \"$_CONDOR_ADS_MACHINE\" > {MACHINE_AD}; \
+             printf %s \"$_CONDOR_ADS_JOB\" > {JOB_AD}; }} 2> /dev/null; \
+             unset _CONDOR_ADS_MACHINE _CONDOR_ADS_JOB; "
+        );
+        env.insert("_CONDOR_ADS_JOB".to_owned(), job);
+        env.insert("_CONDOR_ADS_MACHINE".to_owned(), machine);
+    }
+    if let Some(folder) = program.folder {
+        script +=
+            "cd -- \"$_CONDOR_JOB_IWD\" || fail directory \"$_CONDOR_JOB_IWD\"; unset OLDPWD; ";
+        env.insert("_CONDOR_JOB_IWD".to_owned(), folder);
+    }
+    if let Some(stdin) = program.stdin {
+        script += "command exec < \"$_CONDOR_STDIN\" || fail input \"$_CONDOR_STDIN\"; \
+                   unset _CONDOR_STDIN; ";
+        env.insert("_CONDOR_STDIN".to_owned(), stdin);
+    }
+    let [output, error] = setup.outputs;
+    let error = error.filter(|_| !program.merges_stderr);
+    for (step, number, path) in [("output", 1, output), ("error", 2, error)] {
+        let Some(path) = path else { continue };
+        let name = format!("_CONDOR_FD{number}");
+        let truncate = if setup.appends { ">>" } else { ">" };
+        // Appending keeps the lines of jobs that share a file.
+        script += &format!(
+            "true {truncate} \"${name}\" && command exec {number}>> \"${name}\" || \
+             fail {step} \"${{{name}%/*}}\"; unset {name}; "
+        );
+        env.insert(name, path.to_owned());
+    }
+    if program.merges_stderr {
+        script += "exec 2>&1; ";
+    }
+    if script.is_empty() {
+        return Command::Exec {
+            program: program.path,
+            arguments: program.arguments,
+        };
+    }
+    let (check, path) = match program.path.split_once('/') {
+        Some((".", _)) => ("[ -x \"$0\" ]", "$PWD/${0#./}"),
+        Some(_) => ("[ -x \"$0\" ]", "$0"),
+        None => ("command -v \"$0\" > /dev/null", "$0"),
+    };
+    let script = format!(
+        "_condor_dir=$PWD; fail() {{ e=2; [ -e \"$2\" ] && e=13; : > \"$_condor_dir/{FAILED}$1_$e\"; \
+         exit 1; }}; {script}{check} || fail program \"$0\"; exec \"{path}\" \"$@\""
+    );
+    let mut line = vec!["-c".to_owned(), script, program.path];
+    line.extend(program.arguments);
+    Command::Exec {
+        program: "/bin/sh".to_owned(),
+        arguments: line,
+    }
+}
+
+/// The step at which the shell failed, and the errno.
+pub(super) fn failure(sandbox: &SandboxSummary) -> Option<(&str, u32)> {
+    sandbox.files.iter().find_map(|file| {
+        let (step, errno) = file.name.strip_prefix(FAILED)?.split_once('_')?;
+        Some((step, errno.parse().ok()?))
+    })
+}
+
+/// HTCondor's hold code for a [`failure`], and the reason.
+pub(super) fn hold_for((step, errno): (&str, u32), spec: &JobSpec, host: &str) -> (u32, String) {
+    let (code, what, path) = match step {
+        "directory" => (14, "enter the initial directory", spec.initial_dir()),
+        "input" => (8, "read the input file", spec.input()),
+        "output" => (7, "write the output file", spec.output()),
+        "error" => (7, "write the error file", spec.error()),
+        _ => (6, "execute", spec.executable()),
+    };
+    let why = match errno {
+        2 => "no such file or directory",
+        _ => "permission denied",
+    };
+    let reason = format!(
+        "cannot {what} {path} on {host}: {why}; fix that and release the job, or submit it with \
+         should_transfer_files = YES if the agent does not share these files"
+    );
+    (code, reason)
+}

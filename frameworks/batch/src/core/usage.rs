@@ -1,0 +1,66 @@
+//! What running jobs use, for `MemoryUsage` and the CPU times in their ads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_types::{TaskId, Timestamp};
+
+use super::Core;
+use super::event_log::Event;
+use super::job::{Exit, Job};
+
+/// Shorter runs are not measured. Their usage comes with their exit.
+const FIRST_AFTER: Duration = Duration::from_secs(5);
+/// The interval for jobs with periodic policies, and for others.
+const INTERVALS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
+
+/// What a run has used so far.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sample {
+    /// The run.
+    pub task: TaskId,
+    /// User and system time.
+    pub cpu: Duration,
+    /// The most memory that its agent has seen.
+    pub memory_bytes: u64,
+}
+
+impl Core {
+    /// The runs that are due to be measured, with the URLs of their agents.
+    pub fn to_measure(&self, now: Timestamp) -> Vec<(TaskId, Arc<str>)> {
+        let due = self.tasks.iter().filter_map(|(task, key)| {
+            let running = self.jobs.get(key)?.running()?;
+            let (since, interval) = match running.usage {
+                None => (running.run.launched, FIRST_AFTER),
+                Some((_, at)) if self.is_looked_after(key.cluster) => (at, INTERVALS.0),
+                Some((_, at)) => (at, INTERVALS.1),
+            };
+            let runs = running.run.task == *task && running.ending.is_none();
+            (runs && now.since(since) >= interval)
+                .then(|| (task.clone(), Arc::clone(&running.run.agent_url)))
+        });
+        due.collect()
+    }
+
+    pub(super) fn on_measured(&mut self, now: Timestamp, sample: &Sample) {
+        let Some(key) = self.tasks.get(&sample.task).copied() else {
+            return;
+        };
+        let running = self.jobs.get_mut(&key).and_then(Job::running_mut);
+        let Some(running) = running.filter(|running| running.ending.is_none()) else {
+            return;
+        };
+        let before = running.usage.map_or(0, |(usage, _)| usage.max_rss_bytes);
+        let peak = before.max(sample.memory_bytes);
+        let usage = Exit {
+            user_cpu_ns: u64::try_from(sample.cpu.as_nanos()).unwrap_or(u64::MAX),
+            max_rss_bytes: peak,
+            ..Exit::default()
+        };
+        running.usage = Some((usage, now));
+        if peak.div_ceil(1 << 20) > before.div_ceil(1 << 20) && running.eviction.is_none() {
+            self.log(now, key, Event::Memory { peak });
+        }
+        self.look_at(now, key);
+    }
+}

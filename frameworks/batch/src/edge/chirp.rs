@@ -1,0 +1,198 @@
+//! `condor_chirp`: requests of running jobs.
+//!
+//! A run proves itself with a token in its environment, an HMAC of its task id. The key is stored
+//! with the queue, so tokens survive a restart. A token is valid only while its run is current.
+
+use std::fs::OpenOptions;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use allotment_framework_sdk::Call;
+use allotment_framework_sdk::security::Credentials;
+use allotment_proto::allot::chirp_request::Operation;
+use allotment_proto::allot::{ChirpFile, ChirpRequest, JobSpec, JobUser};
+use allotment_security::credentials::Material;
+use allotment_types::TaskId;
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use ring::hmac;
+use rustix::fs::OFlags;
+use tonic::Status;
+
+use super::QueueRequest;
+use super::serve::{Server, blocking};
+use crate::core::chirp::{self, Chirp};
+use crate::core::job_ad;
+use crate::pieces::PIECE;
+use crate::{clock, owner};
+
+/// The variable with the queue's URL, the task id and the token, separated by spaces.
+pub const CHIRP_VARIABLE: &str = "_CONDOR_CHIRP_QUEUE";
+/// The variable with the CA certificates of a secured cluster.
+pub const CHIRP_CA_VARIABLE: &str = "_CONDOR_CHIRP_CA";
+
+/// Issues and checks tokens.
+#[derive(Debug)]
+pub(crate) struct Tokens {
+    key: hmac::Key,
+    url: String,
+    credentials: Credentials,
+}
+
+impl Tokens {
+    /// Uses the key in the data directory, and creates it if necessary.
+    pub(crate) fn open(data: &Path, url: &str, credentials: Credentials) -> io::Result<Self> {
+        const KEY_BYTES: usize = 32;
+        let path = data.join("chirp.key");
+        let mut key = std::fs::read(&path).unwrap_or_default();
+        if key.len() != KEY_BYTES {
+            key = [(); 2].map(|()| uuid::Uuid::new_v4().into_bytes()).concat();
+            let mut options = OpenOptions::new();
+            options.write(true).create(true).truncate(true).mode(0o600);
+            options.open(&path)?.write_all(&key)?;
+        }
+        Ok(Self {
+            key: hmac::Key::new(hmac::HMAC_SHA256, &key),
+            url: url.to_owned(),
+            credentials,
+        })
+    }
+
+    /// Gives each task of a launch its token.
+    pub(crate) fn grant(&self, call: &mut Call) {
+        let Call::Accept { tasks, .. } = call else {
+            return;
+        };
+        let ca = self.credentials.material().map(|material| {
+            let roots = material.roots.clone();
+            let public = Material {
+                roots,
+                ..Material::default()
+            };
+            public.to_pem()
+        });
+        for task in tasks {
+            let token = hmac::sign(&self.key, task.id.as_str().as_bytes());
+            let token = BASE64_URL_SAFE_NO_PAD.encode(token);
+            let value = format!("{} {} {token}", self.url, task.id);
+            task.env.insert(CHIRP_VARIABLE.to_owned(), value);
+            task.env
+                .extend(ca.clone().map(|ca| (CHIRP_CA_VARIABLE.to_owned(), ca)));
+        }
+    }
+
+    fn verify(&self, request: &ChirpRequest) -> Option<TaskId> {
+        let token = BASE64_URL_SAFE_NO_PAD.decode(&request.token).ok()?;
+        hmac::verify(&self.key, request.task_id.as_bytes(), &token).ok()?;
+        TaskId::parse(&request.task_id).ok()
+    }
+}
+
+impl Server {
+    pub(super) async fn serve_chirp(&self, request: ChirpRequest) -> Result<Vec<u8>, Status> {
+        let invalid =
+            || Status::unauthenticated("the chirp token is invalid, or its run has ended");
+        let task = self.tokens.verify(&request).ok_or_else(invalid)?;
+        let run = task.clone();
+        let key = self.inspect(move |core| core.job_of(&run)).await?;
+        let (job, _) = self.find(key.ok_or_else(invalid)?).await?;
+        let spec = job.spec.as_deref().cloned().unwrap_or_default();
+        let operation = request.operation;
+        let operation = operation.ok_or_else(|| Status::invalid_argument("name an operation"))?;
+        let is_open = match &operation {
+            Operation::GetAttribute(name) => chirp::is_open(name),
+            Operation::SetAttribute(attribute) => chirp::is_open(&attribute.name),
+            _ => false,
+        };
+        if !is_open && !chirp::is_enabled(&spec) {
+            return Err(Status::permission_denied(
+                "this job may use only attributes whose names start with Chirp; submit it with \
+                 want_io_proxy = true",
+            ));
+        }
+        let change = match operation {
+            Operation::GetAttribute(name) => {
+                let ad = job_ad::of(&job, clock::now().as_secs_f64());
+                let value = ad.get(&name).map(ToString::to_string);
+                return Ok(value.unwrap_or_else(|| "UNDEFINED".to_owned()).into());
+            }
+            Operation::SetAttribute(attribute) => Chirp::Set(attribute),
+            Operation::Log(text) => Chirp::Log(text),
+            Operation::Read(file) => {
+                return on_file(spec, file.path.clone(), move |user, path| {
+                    read(user, path, &file)
+                })
+                .await;
+            }
+            Operation::Write(file) => {
+                return on_file(spec, file.path.clone(), move |user, path| {
+                    write(user, path, &file)
+                })
+                .await;
+            }
+            Operation::Remove(path) => {
+                let remove = |user: Option<&JobUser>, path: &Path| {
+                    owner::act_as(user, || std::fs::remove_file(path)).map(|()| Vec::new())
+                };
+                return on_file(spec, path, remove).await;
+            }
+        };
+        self.ask(QueueRequest::Chirp(task, change)).await?;
+        Ok(Vec::new())
+    }
+}
+
+/// Does `work` on a path that is relative to the job's initial directory.
+async fn on_file(
+    spec: JobSpec,
+    path: String,
+    work: impl FnOnce(Option<&JobUser>, &Path) -> io::Result<Vec<u8>> + Send + 'static,
+) -> Result<Vec<u8>, Status> {
+    if spec.spool.is_some() {
+        return Err(Status::failed_precondition(
+            "a spooled job cannot reach the files of its submit machine; use file transfer",
+        ));
+    }
+    blocking(move || {
+        let path = Path::new(spec.initial_dir()).join(path);
+        work(spec.user.as_ref(), &path)
+            .map_err(|error| Status::failed_precondition(format!("{}: {error}", path.display())))
+    })
+    .await
+}
+
+fn read(user: Option<&JobUser>, path: &Path, part: &ChirpFile) -> io::Result<Vec<u8>> {
+    let mut data = vec![0; PIECE];
+    let length = owner::read(user, path)?.read_at(&mut data, part.offset())?;
+    data.truncate(length);
+    Ok(data)
+}
+
+fn write(user: Option<&JobUser>, path: &Path, part: &ChirpFile) -> io::Result<Vec<u8>> {
+    let mut flags = OFlags::WRONLY;
+    for letter in part.flags().chars() {
+        flags |= match letter {
+            'r' | 'w' => OFlags::empty(),
+            'c' => OFlags::CREATE,
+            't' => OFlags::TRUNC,
+            'a' => OFlags::APPEND,
+            'x' => OFlags::EXCL,
+            _ => {
+                return Err(io::Error::other(
+                    "the mode may have the letters w, c, t, a and x",
+                ));
+            }
+        };
+    }
+    let is_new = owner::act_as(user, || Ok(!path.exists()))?;
+    let file = owner::regular(user, owner::open(user, path, flags)?)?;
+    owner::act_as(user, || {
+        if let Some(mode) = part.mode.filter(|_| is_new) {
+            file.set_permissions(std::fs::Permissions::from_mode(mode & 0o777))?;
+        }
+        // With O_APPEND, Linux ignores the offset.
+        file.write_all_at(part.data(), part.offset())
+    })?;
+    Ok(Vec::new())
+}

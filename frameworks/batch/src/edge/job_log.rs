@@ -1,0 +1,172 @@
+//! What a job wrote to standard output or error: from its sandbox, or from its file here.
+
+use std::time::Duration;
+
+use allotment_framework_sdk::sandbox::{SandboxesError, Window};
+use allotment_proto::allot;
+use allotment_types::{AgentId, TaskId};
+use futures_util::StreamExt as _;
+use tokio::io::AsyncReadExt as _;
+use tonic::Status;
+
+use super::http::{PIECE, Streamed, async_stream, open};
+use super::serve::Server;
+use crate::core::job::JobKey;
+use crate::core::kept::{Access, below};
+
+/// How often a followed file is checked for more.
+const POLL: Duration = Duration::from_millis(200);
+
+impl Server {
+    pub(super) async fn job_log(
+        &self,
+        job: allot::JobView,
+        request: &allot::ReadJobLogRequest,
+        unfinished: bool,
+    ) -> Result<Streamed<allot::SandboxChunk>, Status> {
+        let key = JobKey::from(&request.job);
+        let name = if request.stderr { "stderr" } else { "stdout" };
+        let place = if request.stderr {
+            &job.error
+        } else {
+            &job.output
+        };
+        let framework = self.agents.framework.lock().ok().and_then(|id| id.clone());
+        let (Some(task), Some(agent)) = (&job.task_id, &job.agent_id) else {
+            return Err(Status::failed_precondition(format!(
+                "job {key} is {} and has not run yet, so it has written nothing",
+                job.state
+            )));
+        };
+        let task = TaskId::parse(task).map_err(|error| Status::internal(error.to_string()))?;
+        let agent = AgentId::parse(agent).map_err(|error| Status::internal(error.to_string()))?;
+        if self.writes_itself(key, request.stderr).await? {
+            let follows = (request.follow && unfinished).then_some(task);
+            let mut opened = self.transferred(&job, place).await;
+            // The run may be about to create it.
+            while opened.is_none() && self.lasts(follows.clone()).await {
+                tokio::time::sleep(POLL).await;
+                opened = self.transferred(&job, place).await;
+            }
+            let opened = opened.ok_or_else(|| {
+                Status::unavailable(format!("job {key} writes to {place}, which cannot be read"))
+            })?;
+            return Ok(self.tail(opened, follows));
+        }
+        let window = Window {
+            offset: 0,
+            length: None,
+            follow: request.follow && unfinished,
+        };
+        let read = match &framework {
+            Some(framework) => {
+                let sandboxes = &self.agents.sandboxes;
+                sandboxes.read(&agent, framework, &task, name, window).await
+            }
+            None => Err(SandboxesError::Away("no master is connected".to_owned())),
+        };
+        match read {
+            Ok(pieces) => {
+                let mut offset = 0;
+                let chunks = pieces.map(move |piece| {
+                    let data = piece.map_err(|error| Status::unavailable(error.to_string()))?;
+                    let chunk = allot::SandboxChunk {
+                        offset,
+                        data,
+                        ..Default::default()
+                    };
+                    offset += chunk.data.len() as u64;
+                    Ok(chunk)
+                });
+                Ok(Box::pin(chunks))
+            }
+            // The sandbox is gone or out of reach: what was transferred will do.
+            Err(error) => match self.transferred(&job, place).await {
+                Some(opened) => Ok(self.tail(opened, None)),
+                None => Err(Status::unavailable(error.to_string())),
+            },
+        }
+    }
+
+    /// Whether the latest run of a job writes to its `output` or `error` file directly.
+    async fn writes_itself(&self, key: JobKey, stderr: bool) -> Result<bool, Status> {
+        let current = self.inspect(move |core| {
+            let job = core.job(key)?;
+            let run = job.running().map(|running| &running.run);
+            Some(run.or(job.last.as_deref()).map(|run| run.direct))
+        });
+        let direct = match current.await? {
+            Some(direct) => direct,
+            None => {
+                let past = self.read(move |reader| reader.show(key)).await?;
+                past.and_then(|past| past.end.run?.direct)
+            }
+        };
+        Ok(direct.is_some_and(|direct| if stderr { direct.error } else { direct.output }))
+    }
+
+    async fn lasts(&self, run: Option<TaskId>) -> bool {
+        let lasts = self.inspect(move |core| run.is_some_and(|run| core.job_of(&run).is_some()));
+        lasts.await.unwrap_or(false)
+    }
+
+    /// Streams a file, and what is added to it while the run `follows` lasts.
+    fn tail(
+        &self,
+        file: std::fs::File,
+        mut follows: Option<TaskId>,
+    ) -> Streamed<allot::SandboxChunk> {
+        let (server, mut file) = (self.clone(), tokio::fs::File::from_std(file));
+        async_stream(move |out| async move {
+            let mut offset = 0;
+            while !out.is_closed() {
+                let mut piece = bytes::BytesMut::with_capacity(PIECE);
+                match file.read_buf(&mut piece).await {
+                    Ok(0) => {
+                        if follows.is_none() {
+                            return;
+                        }
+                        tokio::time::sleep(POLL).await;
+                        // After the end of the run, the file is read to its end once more.
+                        if !server.lasts(follows.clone()).await {
+                            follows = None;
+                        }
+                    }
+                    Ok(length) => {
+                        let chunk = allot::SandboxChunk {
+                            offset,
+                            data: piece.freeze(),
+                            ..Default::default()
+                        };
+                        offset += length as u64;
+                        let _gone = out.send(Ok(chunk)).await;
+                    }
+                    Err(error) => {
+                        let status = Status::internal(format!("cannot read the output: {error}"));
+                        let _gone = out.send(Err(status)).await;
+                        return;
+                    }
+                }
+            }
+        })
+    }
+
+    /// What was transferred of a job's output to `place`, read as its owner.
+    async fn transferred(&self, job: &allot::JobView, place: &str) -> Option<std::fs::File> {
+        let (key, spec) = (
+            JobKey {
+                cluster: job.cluster,
+                proc: job.proc,
+            },
+            job.spec.as_ref()?,
+        );
+        let access = Access::of(&self.kept, key.cluster, spec);
+        let place = match spec.spool {
+            Some(_) => below(&access.outputs(key), place),
+            None => place.to_owned(),
+        };
+        open(access.user_for(&place).cloned(), place.into())
+            .await
+            .ok()
+    }
+}

@@ -1,0 +1,84 @@
+//! Asks agents what long runs use.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use allotment_framework_sdk::security::{Credentials, Kind, Pool};
+use allotment_types::{FrameworkId, TaskId};
+use axum::body::Body;
+use futures_util::{StreamExt as _, stream};
+use serde::Deserialize;
+
+use super::Request;
+use super::serve::Server;
+use crate::clock;
+use crate::core::Input;
+use crate::core::usage::Sample;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// How many requests are under way at a time.
+const PARALLEL: usize = 64;
+const ANSWER_MAX: usize = 1024 * 1024;
+
+/// An agent's answer to `GET /usage/FRAMEWORK/TASK/history`.
+#[derive(Deserialize)]
+struct History {
+    samples: Vec<Reading>,
+}
+
+#[derive(Deserialize)]
+struct Reading {
+    cpu_seconds: f64,
+    memory_bytes: u64,
+}
+
+async fn measure(
+    agents: &Pool,
+    url: &str,
+    framework: &FrameworkId,
+    task: TaskId,
+) -> Option<Sample> {
+    let request = http::Request::get(format!("{url}/usage/{framework}/{task}/history"));
+    let response = agents
+        .request(request.body(Body::empty()).ok()?)
+        .await
+        .ok()?;
+    let body = axum::body::to_bytes(Body::new(response.into_body()), ANSWER_MAX);
+    let History { samples } = serde_json::from_slice(&body.await.ok()?).ok()?;
+    Some(Sample {
+        task,
+        cpu: Duration::try_from_secs_f64(samples.last()?.cpu_seconds).ok()?,
+        memory_bytes: samples.iter().map(|it| it.memory_bytes).max()?,
+    })
+}
+
+impl Server {
+    /// Measures the runs that are due. A run without an answer is tried again in the next round.
+    pub(crate) async fn keep_measuring(&self, credentials: &Credentials) -> Infallible {
+        let agents = &Pool::new(credentials.dial(Kind::Agent).within(TIMEOUT));
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let due =
+                self.inspect(|core| (core.framework().cloned(), core.to_measure(clock::now())));
+            let Ok((Some(framework), due)) = due.await else {
+                continue;
+            };
+            let mut requests = Vec::new();
+            for (task, url) in due {
+                let framework = &framework;
+                requests.push(async move {
+                    let sample =
+                        tokio::time::timeout(TIMEOUT, measure(agents, &url, framework, task));
+                    sample.await.ok().flatten()
+                });
+            }
+            let answers = stream::iter(requests).buffer_unordered(PARALLEL);
+            let mut answers = answers.ready_chunks(PARALLEL);
+            while let Some(samples) = answers.next().await {
+                let input = Input::Measured(samples.into_iter().flatten().collect());
+                let _stopping = self.requests.send(Request::Tell(Box::new(input))).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! Turns the jobs of a large `queue` statement into a [job table](crate::table).
+//!
+//! Building a job takes tens of microseconds, so most jobs are never built here. The values that
+//! differ between jobs are cut into words and punctuation. Jobs with the same punctuation are parsed
+//! alike, so one job is built with marks in place of the words and serves as their pattern. A pattern
+//! is used only if it reproduces the job that it was made from.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use allotment_proto::allot::{JobSpec, JobTable};
+use prost::Message as _;
+
+use super::job::Builder;
+use super::macros::{Column, Macros};
+use super::queue::Plan;
+use super::{SubmitError, spec};
+use crate::table::{self, MARKS_MAX, ROW_MAX, ROWS_MAX};
+
+/// Which job of a statement is meant.
+#[derive(Debug, Clone, Copy)]
+struct Position<'a> {
+    proc: u32,
+    row: usize,
+    step: u32,
+    item: &'a [&'a str],
+}
+
+/// Where a column's value comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Item(usize),
+    Proc,
+    Expansion,
+}
+
+/// The jobs of one `queue` statement, and where they go.
+pub(super) struct Statement<'a> {
+    pub(super) line: usize,
+    pub(super) plan: &'a Plan,
+    pub(super) cluster: u32,
+    pub(super) first: u32,
+    pub(super) template: &'a JobSpec,
+}
+
+struct Compactor<'a> {
+    statement: &'a Statement<'a>,
+    columns: Vec<Column>,
+    sources: Vec<Source>,
+    patterns: Vec<JobSpec>,
+    pattern_bytes: usize,
+    /// Patterns by the punctuation of their jobs, with the paths to check for each job.
+    known: BTreeMap<String, (usize, JobSpec)>,
+    rows: String,
+    /// Of the current job.
+    key: String,
+    words: String,
+}
+
+/// The table of a statement's jobs; `None` if they cannot share patterns.
+///
+/// # Errors
+/// The mistakes of the first wrong job, or the table is too large.
+pub(super) fn compact(
+    statement: &Statement<'_>,
+    macros: &mut Macros<'_>,
+    builder: &mut Builder<'_>,
+) -> Result<Option<JobTable>, Vec<SubmitError>> {
+    let (line, plan) = (statement.line, statement.plan);
+    let (built, columns, draws) =
+        macros.with_columns(&[], Vec::new(), || builder.build(line, macros));
+    // A column has one value per job, and two draws must differ.
+    if built?.parallel.is_some() || draws > 1 {
+        return Ok(None);
+    }
+    let mut compactor = Compactor {
+        statement,
+        columns: Vec::new(),
+        sources: Vec::new(),
+        patterns: Vec::new(),
+        pattern_bytes: 0,
+        known: BTreeMap::new(),
+        rows: String::new(),
+        key: String::new(),
+        words: String::new(),
+    };
+    compactor.set_columns(columns);
+    let (mut proc, mut item) = (statement.first, Vec::new());
+    for row in 0..plan.rows() {
+        plan.values(row, &mut item);
+        for step in 0..plan.count {
+            let item = &item;
+            let at = Position {
+                proc,
+                row,
+                step,
+                item,
+            };
+            compactor.add(at, macros, builder)?;
+            proc = proc.saturating_add(1);
+        }
+    }
+    Ok(Some(JobTable {
+        first: statement.first,
+        patterns: compactor.patterns,
+        rows: Some(compactor.rows.into()),
+        spool: None,
+    }))
+}
+
+impl Compactor<'_> {
+    fn set_columns(&mut self, columns: Vec<Column>) {
+        let variables = &self.statement.plan.variables;
+        let source = |column: &Column| {
+            let name = column.reference.strip_prefix("$(")?.strip_suffix(')')?;
+            let is_it = |known: &str| known.eq_ignore_ascii_case(name);
+            let item = variables.iter().rposition(|variable| is_it(variable));
+            let is_proc = is_it("process") || is_it("procid");
+            item.map(Source::Item).or(is_proc.then_some(Source::Proc))
+        };
+        let sources = columns.iter().map(source);
+        self.sources = sources.map(|s| s.unwrap_or(Source::Expansion)).collect();
+        self.columns = columns;
+        self.known.clear();
+    }
+
+    fn set_live(&self, at: Position<'_>, macros: &mut Macros<'_>) {
+        let Statement { cluster, plan, .. } = self.statement;
+        macros.set_live(*cluster, at.proc, at.row, at.step, &plan.variables, at.item);
+    }
+
+    /// The values of the columns for one job.
+    fn values<'i>(
+        &self,
+        at: Position<'i>,
+        macros: &mut Macros<'_>,
+    ) -> Result<Vec<Cow<'i, str>>, SubmitError> {
+        let mut is_live = false;
+        let value = |(column, source): (&Column, &Source)| match *source {
+            Source::Item(n) if !at.item[n].contains('$') => Ok(Cow::Borrowed(at.item[n])),
+            Source::Proc => Ok(Cow::Owned(at.proc.to_string())),
+            Source::Item(_) | Source::Expansion => {
+                if !std::mem::replace(&mut is_live, true) {
+                    self.set_live(at, macros);
+                }
+                let value = macros.expand(&column.reference, self.statement.line);
+                value.map(Cow::Owned)
+            }
+        };
+        self.columns.iter().zip(&self.sources).map(value).collect()
+    }
+
+    fn add(
+        &mut self,
+        at: Position<'_>,
+        macros: &mut Macros<'_>,
+        builder: &mut Builder<'_>,
+    ) -> Result<(), Vec<SubmitError>> {
+        let index = loop {
+            let values = self.values(at, macros).map_err(|error| vec![error])?;
+            self.read(&values);
+            let known = self.known.get(&self.key).filter(|(_, paths)| {
+                self.words.len() < ROW_MAX - 16 && self.files_exist(paths, builder)
+            });
+            if let Some((index, _)) = known {
+                break *index;
+            }
+            self.set_live(at, macros);
+            if let Some(index) = self.add_pattern(&values, macros, builder)? {
+                break index;
+            }
+        };
+        // Writing to a string does not fail.
+        let _ = writeln!(self.rows, "{index}{}", self.words);
+        if self.rows.len() > ROWS_MAX || self.pattern_bytes > super::DESCRIPTION_MAX {
+            return Err(vec![super::too_large(self.statement.line, at.proc)]);
+        }
+        Ok(())
+    }
+
+    /// Cuts the values of a job into its key and its words.
+    fn read(&mut self, values: &[Cow<'_, str>]) {
+        let Self { key, words, .. } = self;
+        key.clear();
+        words.clear();
+        for (column, value) in self.columns.iter().zip(values) {
+            cut(value, column.is_text, |punctuation, word| {
+                key.push_str(punctuation);
+                if !word.is_empty() {
+                    key.push(table::MARK);
+                    words.push(' ');
+                    words.push_str(word);
+                }
+            });
+            key.push('\0');
+        }
+    }
+
+    /// Late materialization does not look at files in advance: earlier jobs may create them.
+    fn files_exist(&self, paths: &JobSpec, builder: &mut Builder<'_>) -> bool {
+        spec::is_late(self.statement.template) || {
+            let words: Vec<&str> = self.words.split(' ').skip(1).collect();
+            builder.files().exist(paths, &words)
+        }
+    }
+
+    /// Builds the current job and adds a pattern for it. `None`: it showed more about the columns,
+    /// so its values must be read again.
+    fn add_pattern(
+        &mut self,
+        values: &[Cow<'_, str>],
+        macros: &Macros<'_>,
+        builder: &mut Builder<'_>,
+    ) -> Result<Option<usize>, Vec<SubmitError>> {
+        let line = self.statement.line;
+        let mut build =
+            |values| macros.with_columns(&self.columns, values, || builder.build(line, macros));
+        let (job, columns, _) = build(values.iter().map(ToString::to_string).collect());
+        let job = job?;
+        if columns != self.columns {
+            self.set_columns(columns);
+            return Ok(None);
+        }
+        let words: Vec<&str> = self.words.split(' ').skip(1).collect();
+        let reproduces = |pattern: &JobSpec| {
+            let mut filled = pattern.clone();
+            table::fill_spec(&mut filled, &words);
+            filled == job && table::marks(pattern) <= MARKS_MAX && self.words.len() < ROW_MAX - 16
+        };
+        let (pattern, ..) = build(marked(&self.columns, values));
+        let index = self.patterns.len();
+        let pattern = match pattern.ok().filter(reproduces) {
+            Some(pattern) => {
+                let paths = JobSpec {
+                    environment: None,
+                    ..pattern.clone()
+                };
+                self.known.insert(self.key.clone(), (index, paths));
+                pattern
+            }
+            None => {
+                self.words.clear();
+                job
+            }
+        };
+        let changes = spec::difference(self.statement.template, pattern).unwrap_or_default();
+        self.pattern_bytes += changes.encoded_len();
+        self.patterns.push(changes);
+        Ok(Some(index))
+    }
+}
+
+/// The values with marks in place of their words.
+fn marked(columns: &[Column], values: &[Cow<'_, str>]) -> Vec<String> {
+    let mut next = 0..;
+    let mark = |(column, value): (&Column, &Cow<'_, str>)| {
+        let mut marked = String::new();
+        cut(value, column.is_text, |punctuation, word| {
+            marked.push_str(punctuation);
+            if !word.is_empty() {
+                marked.extend(next.next().map(table::mark));
+            }
+        });
+        marked
+    };
+    columns.iter().zip(values).map(mark).collect()
+}
+
+/// Calls `part` with each word of a text value and what precedes it, and then with the rest.
+///
+/// No command that copies text gives a meaning to a word's characters. The exceptions count as
+/// punctuation: a slash at either end, the scheme of a URL, and `/dev/null`.
+fn cut(value: &str, is_text: bool, mut part: impl FnMut(&str, &str)) {
+    let is_plain =
+        |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '/' | '+' | '@' | '%' | '~');
+    let (mut done, mut at) = (0, 0);
+    while is_text && let Some(start) = value[at..].find(|c| is_plain(c) && c != '/') {
+        let start = at + start;
+        let rest = &value[start..];
+        at = start + rest.find(|c| !is_plain(c)).unwrap_or(rest.len());
+        let word = value[start..at].trim_end_matches('/');
+        if !word.ends_with("null") && !value[at..].starts_with("://") {
+            part(&value[done..start], word);
+            done = start + word.len();
+        }
+    }
+    part(&value[done..], "");
+}

@@ -1,0 +1,43 @@
+//! The commands of the Java universe.
+
+use std::path::Path;
+
+use allotment_proto::allot::{JobJava, JobSpec};
+
+use super::super::commands::Command;
+use super::super::quote;
+use super::super::values::unquoted;
+use super::{Builder, Reader, require, text};
+use crate::core::java::UNIVERSE;
+
+impl Builder<'_> {
+    pub(super) fn read_java(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
+        if spec.universe != Some(UNIVERSE) {
+            return;
+        }
+        if spec.arguments.is_none() {
+            let problem = "the first argument of a Java job must be its main class";
+            reader.refuse(Command::Arguments, problem);
+        }
+        let jar_files = reader.named(&["jar_files", "jarfiles"], |value| {
+            let names = unquoted(value).split(|c: char| c == ',' || c.is_whitespace());
+            let file = |name| {
+                let path = text(&Path::new(spec.initial_dir()).join(name));
+                self.files.file(&path).map(|()| path)
+            };
+            names.filter(|name| !name.is_empty()).map(file).collect()
+        });
+        let vm_arguments = reader.named(&["java_vm_args", "java_vm_arguments"], quote::arguments);
+        spec.java = Some(JobJava {
+            vm_arguments: vm_arguments.unwrap_or_default(),
+            jar_files: jar_files.unwrap_or_default(),
+        });
+    }
+
+    /// A Java job without an image needs an agent with Java.
+    pub(super) fn require_java(spec: &mut JobSpec) {
+        if spec.java.is_some() && spec.container.is_none() {
+            require(spec, "TARGET.HasJava");
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The macro references whose values differ between jobs, such as `$(Item)` or `$Fn(file)`.
+//!
+//! While they are tracked, each can be given a value that replaces its expansion.
+
+use std::cell::{Cell, RefCell};
+
+use super::Macros;
+
+/// A reference that differs between jobs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::submit) struct Column {
+    /// As it is written.
+    pub(in crate::submit) reference: String,
+    /// It occurs only where the value is copied, never where it is interpreted.
+    pub(in crate::submit) is_text: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Tracking {
+    is_on: Cell<bool>,
+    /// The value being expanded is only copied into the job.
+    pub(super) in_text: Cell<bool>,
+    /// How many random values were drawn.
+    pub(super) draws: Cell<usize>,
+    columns: RefCell<Vec<Column>>,
+    values: RefCell<Vec<String>>,
+}
+
+impl Macros<'_> {
+    /// Runs `build` with `values` in place of the first `columns`. Also returns the columns, with
+    /// what `build` showed about them, and how many random values it drew.
+    pub(in crate::submit) fn with_columns<T>(
+        &self,
+        columns: &[Column],
+        values: Vec<String>,
+        build: impl FnOnce() -> T,
+    ) -> (T, Vec<Column>, usize) {
+        let tracking = &self.tracking;
+        tracking.columns.replace(columns.to_vec());
+        tracking.values.replace(values);
+        tracking.draws.set(0);
+        tracking.is_on.set(true);
+        let built = build();
+        tracking.is_on.set(false);
+        (built, tracking.columns.take(), tracking.draws.get())
+    }
+
+    pub(super) fn is_tracking(&self) -> bool {
+        self.tracking.is_on.get()
+    }
+
+    /// Expands one reference, and notes it if its value depends on the job.
+    pub(super) fn tracked(
+        &self,
+        reference: &str,
+        expand: impl FnOnce() -> Result<Option<String>, String>,
+    ) -> Result<Option<String>, String> {
+        let tracking = &self.tracking;
+        if !tracking.is_on.get() {
+            return expand();
+        }
+        let is_text = tracking.in_text.get();
+        let mut columns = tracking.columns.borrow_mut();
+        let known = columns.iter().position(|c| c.reference == reference);
+        if let Some(at) = known {
+            columns[at].is_text &= is_text;
+            if let Some(value) = tracking.values.borrow().get(at) {
+                self.machine_macros
+                    .update(|seen| seen || value.contains("$$("));
+                return Ok(Some(value.clone()));
+            }
+        }
+        tracking.is_on.set(false);
+        let used_before = self.live_used.replace(false);
+        let value = expand();
+        if self.live_used.get() && known.is_none() {
+            let reference = reference.to_owned();
+            columns.push(Column { reference, is_text });
+        }
+        self.live_used.update(|used| used || used_before);
+        tracking.is_on.set(true);
+        value
+    }
+}

@@ -1,0 +1,183 @@
+//! Job tables: many jobs as a few patterns and one short row per job.
+//!
+//! A pattern is a job description with marks in its texts. A row names its pattern and has one word
+//! per mark. The queue only substitutes words, so a stored job never depends on the submit language.
+
+use std::borrow::Cow;
+
+use allotment_proto::allot::{JobSpec, JobTable};
+use bytes::Bytes;
+
+/// Starts a mark. Unicode reserves both characters for internal use.
+pub const MARK: char = '\u{FDD0}';
+const MARK_END: char = '\u{FDD1}';
+
+/// The most bytes of rows in one submission.
+pub const ROWS_MAX: usize = 256 * 1024 * 1024;
+/// The longest row, in bytes.
+pub const ROW_MAX: usize = 8 * 1024;
+/// The most marks in a pattern. With [`ROW_MAX`] it bounds the size of a job.
+pub const MARKS_MAX: usize = 512;
+/// The name of the spooled file that holds a table's rows.
+pub const ROWS_FILE: &str = "/rows";
+
+/// The mark for word `index` of a row.
+pub fn mark(index: usize) -> String {
+    format!("{MARK}{index}{MARK_END}")
+}
+
+/// Replaces the marks in `text` with `words`.
+pub fn fill<'a>(text: &'a str, words: &[&str]) -> Cow<'a, str> {
+    let mut parts = text.split(MARK);
+    let head = parts.next().unwrap_or_default();
+    if head.len() == text.len() {
+        return Cow::Borrowed(text);
+    }
+    let mut filled = String::with_capacity(text.len() + 32);
+    filled.push_str(head);
+    for part in parts {
+        let known = part.split_once(MARK_END).and_then(|(index, rest)| {
+            let word = words.get(index.parse::<usize>().ok()?)?;
+            Some([*word, rest])
+        });
+        match known {
+            Some(pieces) => filled.extend(pieces),
+            None => {
+                filled.push(MARK);
+                filled.push_str(part);
+            }
+        }
+    }
+    Cow::Owned(filled)
+}
+
+/// The texts of a job that may hold marks.
+fn texts(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
+    let lists = [
+        &mut spec.arguments,
+        &mut spec.transfer_input,
+        &mut spec.transfer_output,
+    ];
+    let pairs = [&mut spec.environment, &mut spec.output_remaps];
+    let pairs = pairs.into_iter().flatten().flat_map(|list| &mut list.items);
+    let attributes = spec.attributes.iter_mut().flat_map(|list| &mut list.items);
+    let paths = [
+        &mut spec.initial_dir,
+        &mut spec.input,
+        &mut spec.output,
+        &mut spec.error,
+        &mut spec.log,
+        &mut spec.output_destination,
+    ];
+    (lists.into_iter().flatten().flat_map(|list| &mut list.items))
+        .chain(pairs.flat_map(|pair| [&mut pair.name, &mut pair.value]))
+        .chain(attributes.map(|attribute| &mut attribute.value))
+        .chain(paths.into_iter().flatten())
+}
+
+/// Replaces the marks in a whole job description.
+pub fn fill_spec(spec: &mut JobSpec, words: &[&str]) {
+    for text in texts(spec) {
+        if let Cow::Owned(filled) = fill(text, words) {
+            *text = filled;
+        }
+    }
+}
+
+/// How many marks a description has.
+pub fn marks(spec: &JobSpec) -> usize {
+    let mut spec = spec.clone();
+    texts(&mut spec).map(|t| t.matches(MARK).count()).sum()
+}
+
+/// A table with an index of its rows.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Table {
+    first: u32,
+    patterns: Vec<JobSpec>,
+    rows: Bytes,
+    /// Where each row ends, after its newline.
+    ends: Vec<u32>,
+}
+
+/// One job of a table.
+#[derive(Debug, Clone, Copy)]
+pub struct Row<'a> {
+    /// The index of its pattern.
+    pub index: usize,
+    /// Its changes to the template, with marks.
+    pub pattern: &'a JobSpec,
+    words: &'a str,
+}
+
+impl<'a> Row<'a> {
+    /// The values of its marks.
+    pub fn words(&self) -> Vec<&'a str> {
+        self.words.split_terminator(' ').collect()
+    }
+}
+
+fn parse(row: &str) -> Option<(usize, &str)> {
+    let (index, words) = row.split_once(' ').unwrap_or((row, ""));
+    Some((index.parse().ok()?, words))
+}
+
+impl Table {
+    /// Validates and indexes a table.
+    ///
+    /// # Errors
+    /// What is malformed.
+    pub fn new(table: JobTable) -> Result<Self, String> {
+        let rows = table.rows.unwrap_or_default();
+        let text = std::str::from_utf8(&rows).ok();
+        let text = text
+            .filter(|text| text.ends_with('\n') && text.len() <= ROWS_MAX && !text.contains('\0'))
+            .ok_or_else(|| {
+                format!("a job table needs up to {ROWS_MAX} bytes of UTF-8 lines without NUL")
+            })?;
+        let (mut ends, mut end) = (Vec::new(), 0);
+        for row in text.split_terminator('\n') {
+            let is_valid = parse(row).is_some_and(|(index, _)| index < table.patterns.len());
+            if !is_valid || row.len() > ROW_MAX {
+                return Err(format!(
+                    "row {} of a job table names no pattern or has more than {ROW_MAX} bytes",
+                    ends.len()
+                ));
+            }
+            end += row.len() + 1;
+            ends.push(u32::try_from(end).unwrap_or(u32::MAX));
+        }
+        ends.shrink_to_fit();
+        Ok(Self {
+            first: table.first,
+            patterns: table.patterns,
+            rows,
+            ends,
+        })
+    }
+
+    /// The numbers of its jobs.
+    pub fn procs(&self) -> std::ops::Range<u32> {
+        let count = u32::try_from(self.ends.len()).unwrap_or(u32::MAX);
+        self.first..self.first.saturating_add(count)
+    }
+
+    /// Its patterns.
+    pub fn patterns(&self) -> &[JobSpec] {
+        &self.patterns
+    }
+
+    /// The row of job `proc`, if this table has it.
+    pub fn row(&self, proc: u32) -> Option<Row<'_>> {
+        let at = proc.checked_sub(self.first)? as usize;
+        let end = *self.ends.get(at)? as usize;
+        let start = at.checked_sub(1).and_then(|before| self.ends.get(before));
+        let bytes = self.rows.get(start.map_or(0, |n| *n as usize)..end - 1)?;
+        let (index, words) = parse(std::str::from_utf8(bytes).ok()?)?;
+        Some(Row {
+            index,
+            pattern: self.patterns.get(index)?,
+            words,
+        })
+    }
+}
