@@ -6,11 +6,14 @@
 //! - `chosen`: which jobs a command means; `tables`: jobs for people.
 //! - `act`: `condor_rm`, `_hold`, `_release`, `_vacate_job`, `_prio`, `_qedit`.
 //! - `submit`: `condor_submit`; `dag`: `condor_submit_dag`; `wait`: `condor_wait`.
+//! - `config_val`: `condor_config_val`; `classad_eval`.
 //!
 //! What is printed is for programs that read it, so it is HTCondor's to the letter where they look.
 
 mod act;
 mod chosen;
+mod classad_eval;
+mod config_val;
 mod dag;
 mod machines;
 mod print;
@@ -42,6 +45,8 @@ pub(crate) use dag::graph_submission;
 /// A command of HTCondor's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tool {
+    ClassadEval,
+    ConfigVal,
     History,
     Hold,
     Prio,
@@ -62,7 +67,9 @@ pub(crate) enum Tool {
 }
 
 /// What each is called.
-const TOOLS: [(&str, Tool); 17] = [
+const TOOLS: &[(&str, Tool)] = &[
+    ("classad_eval", Tool::ClassadEval),
+    ("condor_config_val", Tool::ConfigVal),
     ("condor_history", Tool::History),
     ("condor_hold", Tool::Hold),
     ("condor_prio", Tool::Prio),
@@ -154,6 +161,8 @@ pub(crate) async fn run(tool: Tool) -> ExitCode {
 
 async fn dispatch(tool: Tool, arguments: Vec<String>) -> anyhow::Result<ExitCode> {
     let own: &[(&str, Takes)] = match tool {
+        Tool::ClassadEval => return classad_eval::run(arguments),
+        Tool::ConfigVal => config_val::OPTIONS,
         Tool::Queue | Tool::History => queue::OPTIONS,
         Tool::Status => machines::OPTIONS,
         Tool::Submit => submit::OPTIONS,
@@ -199,6 +208,7 @@ async fn dispatch(tool: Tool, arguments: Vec<String>) -> anyhow::Result<ExitCode
     }
     let ctx = context(&words)?;
     match tool {
+        Tool::ConfigVal => config_val::run(&ctx, &words).await,
         Tool::Queue => queue::list(&ctx, &words).await,
         Tool::History => queue::history(&ctx, &words).await,
         Tool::Status => machines::list(&ctx, &words).await,

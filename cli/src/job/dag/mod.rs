@@ -34,7 +34,7 @@ use queue::Queue;
 use reports::Reports;
 use shown::Shown;
 use start::Start;
-pub(crate) use start::check;
+pub(crate) use start::{SCRIPTS_MAX, check};
 use watch::Active;
 
 /// Arguments of `allot job dag`.

@@ -11,7 +11,7 @@ use super::journal::Entry;
 use crate::exit::Failure;
 
 /// DAGMan's limit for each kind of script.
-const SCRIPTS_MAX: usize = 20;
+pub(crate) const SCRIPTS_MAX: usize = 20;
 
 /// Where a run begins.
 pub(super) struct Start {
