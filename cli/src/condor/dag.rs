@@ -4,13 +4,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use allotment_batch::dag::rescue;
+use allotment_batch::submit::Form;
 
 use super::submit::assembled;
 use super::words::{Takes, Words};
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::job::Batch;
-use crate::job::dag::{Args, INTERRUPTED, Journal, check};
+use crate::job::dag::{Args, INTERRUPTED, Journal, check, remove_if_present};
 use crate::job::submit::{Source, expand, submitted};
 use crate::output;
 
@@ -45,14 +46,30 @@ pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("load_save", Takes::Words(1)),
     ("include_env", Takes::Words(1)),
     ("insert_env", Takes::Words(1)),
+    ("insert_sub_file", Takes::Words(1)),
     ("debug", Takes::Words(1)),
 ];
 
 pub(super) async fn run(ctx: &Context, words: &Words) -> anyhow::Result<ExitCode> {
-    let [file] = words.rest.as_slice() else {
-        let text = "name one DAG file; others are taken in with SPLICE, SUBDAG or INCLUDE";
-        return Err(Failure::Usage(text.to_owned()).into());
+    let [file, also @ ..] = words.rest.as_slice() else {
+        return Err(Failure::Usage("name a DAG file".to_owned()).into());
     };
+    if words.has("usedagdir") && !also.is_empty() {
+        let text = "-usedagdir is not supported with several DAG files; combine them with \
+                    `SPLICE name file DIR directory`";
+        return Err(Failure::Usage(text.to_owned()).into());
+    }
+    let sends_mail = words.value("notification");
+    if words.has("dont_suppress_notification")
+        || sends_mail.is_some_and(|when| !when.eq_ignore_ascii_case("never"))
+    {
+        output::error_bytes(
+            b"WARNING: -notification and -dont_suppress_notification have no effect: no mail is sent\n",
+        );
+    }
+    let inserted = words.value("insert_sub_file").map(Path::new);
+    let inserted = inserted.map(|path| crate::files::text("the file to insert", path));
+    let inserted = inserted.transpose()?.unwrap_or_default();
     let file = match file.rsplit_once('/').filter(|_| words.has("usedagdir")) {
         Some((folder, name)) => {
             std::env::set_current_dir(format!("{folder}/"))
@@ -72,31 +89,29 @@ pub(super) async fn run(ctx: &Context, words: &Words) -> anyhow::Result<ExitCode
         load_save: words.value("load_save").map(str::to_owned),
         rescue: words
             .number("dorescuefrom")?
-            .and_then(|number| u32::try_from(number).ok()),
-        force: false,
+            .and_then(|number| u32::try_from(number).ok())
+            .filter(|number| *number != 0)
+            .or_else(|| (words.value("autorescue") == Some("0")).then_some(0)),
+        force: words.has("force"),
         id: 0,
+        also: also.to_vec(),
+        log_dir: words.value("outfile_dir").map(str::to_owned),
+        dont_always_run_post: words.has("dontalwaysrunpost") && !words.has("alwaysrunpost"),
     };
-    if words.has("force") || words.value("autorescue") == Some("0") {
-        forget(&args.file)?;
-    }
     let mut graph = check(&args)?;
+    let rescue = prepare_files(&args, words)?;
     let imported = words.has("import_env").then_some("*");
-    graph.inherited.extend(
-        words
-            .value("include_env")
-            .into_iter()
-            .chain(imported)
-            .map(str::to_owned),
-    );
-    let mut appended: Vec<String> = words
-        .all("append")
-        .flat_map(|(_, taken)| taken.first().cloned())
-        .collect();
-    for (option, command) in [
-        ("batch-name", "batch_name"),
-        ("priority", "priority"),
-        ("insert_env", "environment"),
-    ] {
+    let given = |option| words.values(option).map(str::to_owned);
+    graph
+        .inherited
+        .extend(given("include_env").chain(imported.map(str::to_owned)));
+    let inserted = inserted.lines().map(str::to_owned);
+    let mut appended: Vec<String> = inserted.chain(given("append")).collect();
+    let variables: Vec<String> = given("insert_env").collect();
+    if !variables.is_empty() {
+        appended.push(format!("environment = {}", variables.join(";")));
+    }
+    for (option, command) in [("batch-name", "batch_name"), ("priority", "priority")] {
         let value = words.value(option);
         appended.extend(value.map(|value| format!("{command} = {value}")));
     }
@@ -111,43 +126,93 @@ pub(super) async fn run(ctx: &Context, words: &Words) -> anyhow::Result<ExitCode
     let name = format!("{file}.condor.sub");
     std::fs::write(&name, text)?;
     let line = "-".repeat(71);
-    output::line(&format!(
-        "\n{line}\nFile for submitting this DAG to HTCondor           : {name}\n\
-         Log of DAGMan debugging messages                   : {file}.dagman.out\n\
+    let mut summary = format!(
+        "\n{}{line}\nFile for submitting this DAG to HTCondor           : {name}\n\
+         Log of DAGMan debugging messages                   : {}\n\
          Log of HTCondor library output                     : {file}.lib.out\n\
          Log of HTCondor library error messages             : {file}.lib.err\n\
-         Log of the life of condor_dagman itself            : {file}.dagman.log\n"
-    ))?;
+         Log of the life of condor_dagman itself            : {file}.dagman.log\n\n",
+        rescue.map_or_else(String::new, |number| format!(
+            "Running rescue DAG {number}\n"
+        )),
+        args.debug_log().display(),
+    );
     if words.has("no_submit") {
+        summary += &format!(
+            "-no_submit given, not submitting DAG to HTCondor. You can do this with:\n\
+             \"condor_submit {name}\"\n"
+        );
+    } else {
+        // Without a submission the file would only make the next attempt fail.
+        let cluster = submit(ctx, &name).await.inspect_err(|_| {
+            let _reported_above = std::fs::remove_file(&name);
+        })?;
         output::line(&format!(
-            "-no_submit given, not submitting DAG to HTCondor.\n{line}"
-        ))?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    let source = Source::read(Path::new(&name))?;
-    let first_look = expand(&source, 1, allotment_batch::submit::Form::Sample)?;
-    let mut batch = Batch::connect(ctx).await?;
-    for cluster in submitted(&mut batch, &source, first_look).await? {
-        let (id, jobs) = (cluster.cluster, cluster.jobs);
-        output::line(&format!(
-            "Submitting job(s).\n{jobs} job(s) submitted to cluster {id}."
+            "Submitting job(s).\n1 job(s) submitted to cluster {cluster}."
         ))?;
     }
-    output::line(&line)?;
+    output::line(&format!("{summary}{line}"))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Sets aside what earlier runs left: this one begins anew, and only once, however often it is
-/// interrupted.
-fn forget(file: &Path) -> anyhow::Result<()> {
-    let name = file.to_string_lossy();
-    for number in 1..=rescue::MOST {
-        let rescue = rescue::name(&name, number);
-        if Path::new(&rescue).exists() {
-            std::fs::rename(&rescue, format!("{rescue}.old"))?;
+async fn submit(ctx: &Context, name: &str) -> anyhow::Result<u32> {
+    let source = Source::read(Path::new(name))?;
+    let first_look = expand(&source, 1, Form::Sample)?;
+    let mut batch = Batch::connect(ctx).await?;
+    let clusters = submitted(&mut batch, &source, first_look).await?;
+    Ok(clusters.first().map_or(0, |cluster| cluster.cluster))
+}
+
+/// Deals with the files of earlier runs, and returns the rescue file that this run starts from.
+///
+/// # Errors
+/// The DAG is running, or it was submitted before and no option or rescue file permits another run.
+fn prepare_files(args: &Args, words: &Words) -> anyhow::Result<Option<u32>> {
+    const RUN_FILES: [&str; 4] = [".condor.sub", ".lib.out", ".lib.err", ".dagman.log"];
+    let base = args.rescue_base();
+    let chosen = args.rescue.filter(|number| *number != 0);
+    let is_interrupted = args.path(".journal").exists();
+    if is_interrupted {
+        // Fails while the DAG runs.
+        let (journal, _) = Journal::open(&args.file, false)?;
+        if args.force {
+            journal.remove()?;
         }
     }
-    Journal::open(file, true)?.0.remove()
+    if args.force || chosen.is_some() {
+        for number in chosen.unwrap_or(0).saturating_add(1)..=rescue::MOST {
+            let name = rescue::name(&base, number);
+            if Path::new(&name).exists() {
+                std::fs::rename(&name, format!("{name}.old"))?;
+            }
+        }
+    }
+    let rescue = match args.rescue {
+        None if args.load_save.is_none() => rescue::latest(&base),
+        _ => chosen,
+    };
+    let mut existing = RUN_FILES.map(|suffix| args.path(suffix)).to_vec();
+    existing.retain(|path| path.exists());
+    let may_rerun = rescue.is_some()
+        || args.load_save.is_some()
+        || words.has("update_submit")
+        || (is_interrupted && words.has("dorecovery"));
+    if args.force {
+        existing
+            .iter()
+            .try_for_each(|path| remove_if_present(path))?;
+    } else if !may_rerun && !existing.is_empty() {
+        let lines = existing.iter();
+        let lines = lines.map(|path| format!("\"{}\" already exists.\n", path.display()));
+        return Err(Failure::Usage(format!(
+            "{}\nThis DAG was submitted before. Use -f to run it from the start, or \
+             -update_submit to keep these files.",
+            lines.collect::<Vec<_>>().join("ERROR: ")
+        ))
+        .into());
+    }
+    remove_if_present(&args.path(".halt"))?;
+    Ok(rescue)
 }
 
 /// The submit file of a job that runs a graph in `folder`. It runs where that folder is, and again when
@@ -164,9 +229,11 @@ pub(crate) fn graph_submission(
         Some(&*file),
         args.settings.as_deref(),
         args.load_save.as_deref(),
+        args.log_dir.as_deref(),
     ]
     .into_iter()
     .flatten()
+    .chain(args.also.iter().map(String::as_str))
     {
         if name.contains(['\'', '"']) || name.contains(char::is_whitespace) {
             return Err(Failure::Usage(format!(
@@ -187,12 +254,17 @@ pub(crate) fn graph_submission(
     let options = numbers.into_iter().chain([
         ("settings", args.settings.clone()),
         ("load-save", args.load_save.clone()),
+        ("log-dir", args.log_dir.clone()),
     ]);
     let mut more: String = options
+        .chain(args.also.iter().map(|file| ("also", Some(file.clone()))))
         .filter_map(|(name, value)| Some(format!(" --{name} {}", value?)))
         .collect();
     if args.always_run_post {
         more += " --always-run-post";
+    }
+    if args.dont_always_run_post {
+        more += " --dont-always-run-post";
     }
     Ok(format!(
         "# Runs {file}; made by condor_submit_dag.\n\

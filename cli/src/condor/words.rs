@@ -100,6 +100,12 @@ impl Words {
         given.next_back()?.1.first().map(String::as_str)
     }
 
+    /// All words behind an option, from each time that it was given.
+    pub(super) fn values(&self, name: &str) -> impl Iterator<Item = &str> {
+        let given = self.all(name).flat_map(|(_, taken)| taken);
+        given.map(String::as_str)
+    }
+
     /// Each time that an option was given: what stood behind its colon, and what followed.
     pub(super) fn all(&self, name: &str) -> impl DoubleEndedIterator<Item = (&str, &[String])> {
         let given = self

@@ -131,7 +131,7 @@ pub(crate) async fn submitted(
 }
 
 /// Programs such as Parsl ask for no memory, as many pools let jobs take more than that.
-fn let_grow(spec: &mut JobSpec) {
+pub(crate) fn let_grow(spec: &mut JobSpec) {
     const RETRY: &str = "RetryRequestMemory";
     let mut policies = spec.policies.iter().flat_map(|list| &list.items);
     if spec.memory_mib.is_none()

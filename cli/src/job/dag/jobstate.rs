@@ -100,7 +100,8 @@ impl Jobstate {
                 self.job(graph, at, "POST_SCRIPT_TERMINATED");
                 self.job(graph, at, &how("POST_SCRIPT", code));
             }
-            Input::Provisioned | Input::Stop => {}
+            Input::Provisioned | Input::Stop | Input::Halt | Input::Resume | Input::Deferred(_) => {
+            }
         }
     }
 }

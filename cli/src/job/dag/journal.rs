@@ -9,6 +9,7 @@ use allotment_batch::dag::manager::Input;
 use anyhow::Context as _;
 use nix::fcntl::{Flock, FlockArg};
 
+use super::Submitted;
 use crate::exit::Failure;
 
 /// A line.
@@ -16,7 +17,7 @@ pub(crate) enum Entry {
     /// Something ended: the node, and the input that says so of it.
     Input(String, Box<dyn Fn(usize) -> Input>),
     /// A node is about to be submitted as this cluster.
-    Submitted(String, u32),
+    Submitted(String, Submitted),
     /// The jobs of a node have ended: its next ones are others.
     Ended(String),
 }
@@ -53,9 +54,17 @@ fn entries(text: &str) -> Vec<Entry> {
             "post" => Box::new(move |at| Input::Post(at, code)),
             "provisioned" => Box::new(|_| Input::Provisioned),
             "stop" => Box::new(|_| Input::Stop),
+            "halt" => Box::new(|_| Input::Halt),
+            "resume" => Box::new(|_| Input::Resume),
+            "deferred" => Box::new(Input::Deferred),
             "submit" => {
                 let cluster = number.and_then(|n| u32::try_from(n).ok());
-                entries.extend(cluster.map(|cluster| Entry::Submitted(name, cluster)));
+                let factory_jobs = words.next().and_then(|word| word.parse().ok());
+                let submitted = cluster.map(|cluster| Submitted {
+                    cluster,
+                    factory_jobs,
+                });
+                entries.extend(submitted.map(|submitted| Entry::Submitted(name, submitted)));
                 continue;
             }
             _ => continue,
@@ -103,14 +112,21 @@ impl Journal {
             Input::Post(at, code) => ("post", at, code),
             Input::Provisioned => ("provisioned", 0, 0),
             Input::Stop => ("stop", 0, 0),
+            Input::Halt => ("halt", 0, 0),
+            Input::Resume => ("resume", 0, 0),
+            Input::Deferred(at) => ("deferred", at, 0),
         };
         let name = graph.nodes.get(at).map_or("", |node| node.name.as_str());
         self.text.push_str(&format!("{kind} {name} {code}\n"));
     }
 
-    pub(super) fn submits(&mut self, graph: &Graph, at: usize, cluster: u32) {
+    pub(super) fn submits(&mut self, graph: &Graph, at: usize, submitted: Submitted) {
         let name = graph.nodes.get(at).map_or("", |node| node.name.as_str());
-        self.text.push_str(&format!("submit {name} {cluster}\n"));
+        let cluster = submitted.cluster;
+        self.text.push_str(&match submitted.factory_jobs {
+            Some(n_jobs) => format!("submit {name} {cluster} {n_jobs}\n"),
+            None => format!("submit {name} {cluster}\n"),
+        });
     }
 
     /// Puts what was noted on disk.
@@ -123,5 +139,22 @@ impl Journal {
     /// The graph has ended: the next run begins anew.
     pub(crate) fn remove(&self) -> anyhow::Result<()> {
         Ok(std::fs::remove_file(&self.path)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_job_count_of_a_submission_is_optional() {
+        let submitted: Vec<_> = entries("submit a 7\nsubmit b 8 100\nsubmit c 9")
+            .into_iter()
+            .filter_map(|entry| match entry {
+                Entry::Submitted(_, one) => Some((one.cluster, one.factory_jobs)),
+                Entry::Input(..) | Entry::Ended(_) => None,
+            })
+            .collect();
+        assert_eq!(submitted, [(7, None), (8, Some(100))]);
     }
 }

@@ -4,7 +4,7 @@
 //!   before anything follows from it.
 //! - [`nodes`]: a node's jobs. [`scripts`]: what runs before and behind them, here.
 //! - [`start`]: the graph as earlier runs left it. [`queue`]: calls. [`watch`]: what becomes of jobs.
-//! - [`reports`], [`jobstate`]: files for people and programs to read. [`shown`]: what the queue is told.
+//! - [`reports`], [`jobstate`], [`status_file`]: files for people and programs to read. [`shown`]: what the queue is told.
 
 mod jobstate;
 mod journal;
@@ -14,6 +14,7 @@ mod reports;
 mod scripts;
 mod shown;
 mod start;
+mod status_file;
 mod watch;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -21,8 +22,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_batch::dag::manager::{Input, Manager, Order};
-use allotment_batch::dag::{Script, rescue};
+use allotment_batch::dag::manager::{Input, Manager, Order, Stage};
+use allotment_batch::dag::{Part, Script, rescue};
+use allotment_proto::allot::JobView;
+use anyhow::Context as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
@@ -35,7 +38,7 @@ use reports::Reports;
 use shown::Shown;
 use start::Start;
 pub(crate) use start::{SCRIPTS_MAX, check};
-use watch::Active;
+use watch::{Active, Outcome, Submitted};
 
 /// Arguments of `allot job dag`.
 #[derive(Debug, Clone, clap::Args)]
@@ -73,6 +76,47 @@ pub(crate) struct Args {
     /// Set the id that all jobs of the DAG share
     #[arg(long, default_value_t = 0, hide = true)]
     pub(crate) id: u32,
+    /// Run this DAG file as part of the same DAG
+    #[arg(long, value_name = "FILE", hide = true)]
+    pub(crate) also: Vec<String>,
+    /// Write FILE.dagman.out to this directory
+    #[arg(long, value_name = "DIR", hide = true)]
+    pub(crate) log_dir: Option<String>,
+    /// Override DAGMAN_ALWAYS_RUN_POST with false
+    #[arg(long, hide = true, conflicts_with = "always_run_post")]
+    pub(crate) dont_always_run_post: bool,
+}
+
+impl Args {
+    /// The path of the DAG file with a suffix, such as `.halt`.
+    pub(crate) fn path(&self, suffix: &str) -> PathBuf {
+        reports::beside(&self.file, suffix)
+    }
+
+    /// The path of `.dagman.out`.
+    pub(crate) fn debug_log(&self) -> PathBuf {
+        let path = self.path(".dagman.out");
+        match (&self.log_dir, path.file_name()) {
+            (Some(dir), Some(name)) => Path::new(dir).join(name),
+            _ => path,
+        }
+    }
+
+    /// What the names of its rescue files start with.
+    pub(crate) fn rescue_base(&self) -> String {
+        let suffix = if self.also.is_empty() { "" } else { "_multi" };
+        self.path(suffix).to_string_lossy().into_owned()
+    }
+}
+
+/// Removes a file unless it is missing.
+pub(crate) fn remove_if_present(path: &Path) -> anyhow::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("cannot remove {}", path.display()))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The shortest and the longest time between two looks at the queue.
@@ -85,6 +129,8 @@ pub(crate) const INTERRUPTED: u8 = 143;
 struct Driver<'a> {
     queue: Queue<'a>,
     owner: String,
+    /// The job that runs the DAG. Nodes inherit its batch name, priority and accounting group.
+    own_job: Option<JobView>,
     manager: Manager,
     journal: Journal,
     reports: Reports,
@@ -92,6 +138,8 @@ struct Driver<'a> {
     active: BTreeMap<u32, Active>,
     /// By node: the cluster that it was submitted as the last time.
     clusters: BTreeMap<usize, u32>,
+    /// By node with a POST script: how its latest jobs ended.
+    outcomes: BTreeMap<usize, Outcome>,
     to_submit: VecDeque<usize>,
     scripts: JoinSet<Option<Input>>,
     /// Where in the history the next look begins.
@@ -116,10 +164,20 @@ pub(crate) async fn run(ctx: &Context, mut args: Args) -> anyhow::Result<ExitCod
         output::note(warning);
     }
     let mut queue = Queue::connect(ctx, is_job).await?;
-    if !is_job {
+    let own_job = if is_job {
+        queue.job(args.id).await?
+    } else {
         args.id = queue.reserve(1).await?;
+        None
+    };
+    if !is_replay {
+        remove_if_present(&args.path(".nodes.log"))?;
+        // For a job, `condor_submit_dag` has removed it, so one that exists now is meant for this run.
+        if !is_job {
+            remove_if_present(&args.path(".halt"))?;
+        }
     }
-    let mut reports = Reports::begin(&args.file, &manager.graph, args.id)?;
+    let mut reports = Reports::begin(&args, &manager.graph)?;
     if is_replay {
         reports.log("Running in RECOVERY mode...");
     }
@@ -130,6 +188,8 @@ pub(crate) async fn run(ctx: &Context, mut args: Args) -> anyhow::Result<ExitCod
         reports,
         args,
         owner: crate::roles::user(),
+        own_job,
+        outcomes: BTreeMap::new(),
         active: BTreeMap::new(),
         clusters,
         to_submit: VecDeque::new(),
@@ -139,6 +199,7 @@ pub(crate) async fn run(ctx: &Context, mut args: Args) -> anyhow::Result<ExitCod
         shown: Shown::default(),
     };
     driver.mark().await?;
+    driver.recover_outcomes(&orders).await?;
     driver.act(orders).await?;
     driver.find(under_way).await?;
     let Some(code) = driver.until_ended(is_job).await? else {
@@ -157,6 +218,8 @@ impl Driver<'_> {
         let mut telling = tokio::time::interval(TELL);
         telling.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut pause = LOOK.0;
+        // Applies a halt file before the first submission.
+        self.take(Vec::new()).await?;
         loop {
             self.submit().await?;
             if let Some(code) = self.manager.ended() {
@@ -177,7 +240,7 @@ impl Driver<'_> {
                 }
                 _ = interrupt.recv() => self.take(vec![Input::Stop]).await?,
                 _ = telling.tick() => {
-                    self.reports.status(&self.manager, false)?;
+                    self.reports.status(&self.manager, &self.active, false)?;
                     self.show().await;
                 }
                 () = tokio::time::sleep(pause) => {
@@ -189,8 +252,32 @@ impl Driver<'_> {
         }
     }
 
+    /// The inputs that follow from the creation or removal of the halt file.
+    fn halt_inputs(&mut self) -> Vec<Input> {
+        let is_halted = self.args.path(".halt").exists();
+        let mut inputs = Vec::new();
+        if is_halted != self.manager.is_halted() {
+            inputs.push(if is_halted {
+                Input::Halt
+            } else {
+                Input::Resume
+            });
+        }
+        if is_halted {
+            let nodes = &self.manager.graph.nodes;
+            self.to_submit.retain(|at| {
+                let is_deferred = nodes[*at].part == Part::Job;
+                inputs.extend(is_deferred.then_some(Input::Deferred(*at)));
+                !is_deferred
+            });
+        }
+        inputs
+    }
+
     /// Writes down what has happened, and does what follows.
-    async fn take(&mut self, inputs: Vec<Input>) -> anyhow::Result<()> {
+    async fn take(&mut self, news: Vec<Input>) -> anyhow::Result<()> {
+        // The halt comes first: the job or script that just ended may have created the file.
+        let inputs = [self.halt_inputs(), news].concat();
         if inputs.is_empty() {
             return Ok(());
         }
@@ -211,7 +298,10 @@ impl Driver<'_> {
             self.reports.ordered(&self.manager, order)?;
             let nodes = &self.manager.graph.nodes;
             match order {
-                Order::Jobs(at) => self.to_submit.push_back(at),
+                Order::Jobs(at) => {
+                    self.outcomes.remove(&at);
+                    self.to_submit.push_back(at);
+                }
                 Order::Pre(at) => self.script(at, nodes[at].pre.clone(), Some(Input::Pre)),
                 Order::Post(at) => self.script(at, nodes[at].post.clone(), Some(Input::Post)),
                 Order::Remove(at) => {
@@ -261,15 +351,21 @@ impl Driver<'_> {
             parents: parents.map(|node| node.name.clone()).collect(),
             status,
             failed,
+            dag: self.args.id,
+            nodes: graph.nodes.len(),
+            queued: self.manager.count(&[Stage::Jobs]),
+            done: self.manager.count(&[Stage::Done]),
+            futile: self.manager.count(&[Stage::Futile]),
+            outcome: self.outcomes.get(&at).cloned().unwrap_or_default(),
         }
     }
 
     fn finish(&mut self, code: i32) -> anyhow::Result<()> {
-        self.reports.status(&self.manager, true)?;
-        if code != 0 {
-            let file = self.args.file.to_string_lossy().into_owned();
-            let free = (1..=rescue::MOST).find(|n| !Path::new(&rescue::name(&file, *n)).exists());
-            let name = rescue::name(&file, free.unwrap_or(rescue::MOST));
+        self.reports.status(&self.manager, &self.active, true)?;
+        if self.manager.needs_rescue() {
+            let file = self.args.rescue_base();
+            let number = rescue::latest(&file).map_or(1, |latest| latest + 1);
+            let name = rescue::name(&file, number.min(rescue::MOST));
             std::fs::write(&name, rescue::text(&file, &self.manager))?;
             self.reports
                 .log(&format!("Writing Rescue DAG to {name}..."));

@@ -1,8 +1,6 @@
 //! A node's jobs: from its submit description to clusters of the queue.
 
-use std::path::Path;
-
-use allotment_batch::dag::manager::{Input, Manager, Stage};
+use allotment_batch::dag::manager::{Input, Stage};
 use allotment_batch::dag::{Description, Variable};
 use allotment_batch::submit::{self, Machine};
 use allotment_classads::Value;
@@ -10,19 +8,28 @@ use allotment_proto::allot::{ClusterSubmission, SubmitJobsRequest};
 use anyhow::Context as _;
 use tonic::Code;
 
-use super::{Active, Args, Driver};
+use super::{Active, Args, Driver, Submitted};
 use crate::condor::graph_submission;
 use crate::condor::submit::assembled;
 use crate::exit::Failure;
+use crate::job::submit::let_grow;
 
 /// So many nodes are submitted in one go, unless they take so many bytes.
 const AT_ONCE: usize = 500;
 const BYTES_AT_ONCE: usize = allotment_proto::MESSAGE_LEN_MAX / 4;
 /// What a node is worth whose jobs could not be submitted.
 const NOT_SUBMITTED: i32 = -1001;
+/// A longer list of parents is left out of a node's ad.
+const PARENT_NAMES_LEN_MAX: usize = 2000;
 
-fn n_jobs(cluster: &ClusterSubmission) -> u32 {
+pub(super) fn n_jobs(cluster: &ClusterSubmission) -> u32 {
     cluster.procs.iter().map(|run| run.count).sum()
+}
+
+/// How many of its jobs are in the queue right after submission.
+fn n_materialized(cluster: &ClusterSubmission) -> u32 {
+    let limits = [cluster.template.max_running, cluster.template.max_idle];
+    limits.into_iter().flatten().fold(n_jobs(cluster), u32::min)
 }
 
 impl Driver<'_> {
@@ -49,11 +56,12 @@ impl Driver<'_> {
                 if self.manager.progress()[at].stage != Stage::Jobs {
                     continue;
                 }
-                match described(&self.manager, &self.args, &self.owner, at, id) {
+                match described(self, at, id) {
                     Ok(cluster) => {
-                        self.journal.submits(&self.manager.graph, at, id);
+                        self.journal
+                            .submits(&self.manager.graph, at, Submitted::of(&cluster));
                         self.clusters.insert(at, id);
-                        self.n_idle += n_jobs(&cluster) as usize;
+                        self.n_idle += n_materialized(&cluster) as usize;
                         bytes += prost::Message::encoded_len(&cluster);
                         nodes.push((at, cluster));
                     }
@@ -74,7 +82,7 @@ impl Driver<'_> {
                                     cluster.cluster()
                                 )) =>
                         {
-                            unsure.push((*at, cluster.cluster()))
+                            unsure.push((*at, Submitted::of(cluster)))
                         }
                         Some(status) => failed.push((*at, status.message().to_owned())),
                         None => {}
@@ -114,24 +122,24 @@ impl Driver<'_> {
         for (at, cluster) in nodes {
             self.reports
                 .submitted(&self.manager.graph, *at, cluster.cluster());
-            self.active
-                .insert(cluster.cluster(), Active::new(*at, n_jobs(cluster)));
+            self.active.insert(
+                cluster.cluster(),
+                Active::new(*at, n_jobs(cluster), Submitted::of(cluster)),
+            );
         }
         Ok(None)
     }
 }
 
 /// The jobs of a node, as cluster `id`.
-fn described(
-    manager: &Manager,
-    args: &Args,
-    owner: &str,
-    at: usize,
-    id: u32,
-) -> anyhow::Result<ClusterSubmission> {
+fn described(driver: &Driver<'_>, at: usize, id: u32) -> anyhow::Result<ClusterSubmission> {
+    let (manager, args, own_job) = (&driver.manager, &driver.args, driver.own_job.as_ref());
     let graph = &manager.graph;
     let node = graph.nodes.get(at).context("there is no such node")?;
-    let file = args.file.to_string_lossy();
+    let base = args.file.file_name().unwrap_or_default().to_string_lossy();
+    let batch_name = own_job.map(|job| job.batch_name.clone());
+    let batch_name = batch_name.unwrap_or_else(|| format!("{base}+{}", args.id));
+    let batch_name = format!("batch_name = {batch_name}");
     let folder = std::env::current_dir()?.join(&node.dir);
     let (name, text) = match &node.description {
         Description::Text(text) => (node.name.clone(), text.clone()),
@@ -145,34 +153,41 @@ fn described(
                 rescue: None,
                 load_save: None,
                 settings: None,
+                also: Vec::new(),
                 ..args.clone()
             };
-            (
-                name.clone(),
-                graph_submission(&inner, &folder, &["*".to_owned()])?,
-            )
+            let text = graph_submission(&inner, &folder, &["*".to_owned()])?;
+            let text = assembled(&[], &text, std::slice::from_ref(&batch_name), false);
+            std::fs::write(folder.join(inner.path(".condor.sub")), &text)?;
+            (name.clone(), text)
         }
     };
     let progress = manager.progress().get(at).cloned().unwrap_or_default();
     let parents = node.parents.iter().filter_map(|at| graph.nodes.get(*at));
     let parents: Vec<&str> = parents.map(|node| node.name.as_str()).collect();
+    let parents = parents.join(",");
     let (status, failed) = manager.status();
-    let base = Path::new(&*file).file_name().unwrap_or_default();
-    let base = base.to_string_lossy();
     let mut before = vec![
         format!("JOB = {}", node.name),
         format!("RETRY = {}", progress.retry),
         format!("DAG_STATUS = {status}"),
         format!("FAILED_COUNT = {failed}"),
-        format!("DAG_PARENT_NAMES = {}", parents.join(",")),
-        format!("batch_name = {base}+{}", args.id),
+        format!("DAG_PARENT_NAMES = {parents}"),
+        batch_name,
         format!("NODE_NAME = {}", node.name),
         format!("DAGManJobId = {}", args.id),
         format!("+DAGNodeName = {}", Value::Text(node.name.as_str().into())),
         format!("+DAGManJobId = {}", args.id),
     ];
-    if node.priority != 0 {
-        before.push(format!("priority = {}", node.priority));
+    if parents.len() <= PARENT_NAMES_LEN_MAX {
+        let names = Value::Text(parents.into());
+        before.push(format!("+DAGParentNodeNames = {names}"));
+    }
+    let priority = node
+        .priority
+        .saturating_add(own_job.map_or(0, |job| job.priority));
+    if priority != 0 {
+        before.push(format!("priority = {priority}"));
     }
     let line = |variable: &Variable| format!("{} = {}", variable.name, variable.value);
     before.extend(graph.attributes.iter().map(line));
@@ -182,14 +197,20 @@ fn described(
     let last: Vec<String> = last.into_iter().map(line).collect();
     let text = assembled(&before, &text, &last, true);
     let machine = Machine::new(folder, jiff::Timestamp::now()).with_variables(&graph.environment);
-    let submission = submit::expand(&text, &name, owner, id, &machine);
+    let submission = submit::expand(&text, &name, &driver.owner, id, &machine);
     let mut clusters = submission
         .map_err(|error| Failure::Usage(format!("{name}, {error}")))?
         .clusters;
     match (clusters.pop(), clusters.is_empty()) {
         (Some(mut cluster), true) if prost::Message::encoded_len(&cluster) <= 2 * BYTES_AT_ONCE => {
-            let log = std::path::absolute(format!("{file}.nodes.log"))?;
-            cluster.template.dag_log = Some(log.display().to_string());
+            let log = std::path::absolute(args.path(".nodes.log"))?;
+            let template = &mut cluster.template;
+            template.dag_log = Some(log.display().to_string());
+            if template.accounting_group.is_none() {
+                template.accounting_group =
+                    own_job.and_then(|job| job.spec.as_ref()?.accounting_group.clone());
+            }
+            let_grow(template);
             Ok(cluster)
         }
         (Some(_), true) => {

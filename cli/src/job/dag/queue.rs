@@ -119,6 +119,15 @@ impl<'a> Queue<'a> {
         }
     }
 
+    /// The first job of a cluster, if it exists. Waits for the queue.
+    pub(super) async fn job(&mut self, cluster: u32) -> anyhow::Result<Option<JobView>> {
+        let job = JobId { cluster, proc: 0 };
+        let answer = self
+            .call(async |client| client.show_job(ShowJobRequest { job }).await)
+            .await?;
+        Ok(answer.ok())
+    }
+
     /// The first job of a cluster, if the queue answers now.
     pub(super) async fn first_job(&mut self, cluster: u32) -> Option<JobView> {
         let job = JobId { cluster, proc: 0 };

@@ -1,5 +1,6 @@
 //! What a graph that runs leaves for people and programs to read, under DAGMan's names.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -7,12 +8,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use allotment_batch::dag::manager::{Input, Manager, Order, Stage};
-use allotment_batch::dag::{Graph, rescue};
+use allotment_batch::dag::{Description, Graph, rescue};
+use anyhow::Context as _;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tokio::time::Instant;
 
 use super::jobstate::Jobstate;
+use super::{Active, Args, status_file};
 
 /// How often the status file is written at most.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
@@ -20,13 +23,14 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Reports {
     file: PathBuf,
+    id: u32,
     log: File,
     pub(super) jobstate: Jobstate,
     began: Timestamp,
     told: Option<Instant>,
 }
 
-fn beside(file: &Path, ending: &str) -> PathBuf {
+pub(super) fn beside(file: &Path, ending: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(ending);
     name.into()
@@ -37,13 +41,13 @@ fn name(graph: &Graph, at: usize) -> &str {
 }
 
 impl Reports {
-    pub(super) fn begin(file: &Path, graph: &Graph, id: u32) -> anyhow::Result<Self> {
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(beside(file, ".dagman.out"))?;
+    pub(super) fn begin(args: &Args, graph: &Graph) -> anyhow::Result<Self> {
+        let (id, path) = (args.id, args.debug_log());
+        let log = OpenOptions::new().create(true).append(true).open(&path);
+        let log = log.with_context(|| format!("cannot write {}", path.display()))?;
         let mut reports = Self {
-            file: file.to_owned(),
+            file: args.file.clone(),
+            id,
             log,
             began: Timestamp::now(),
             told: None,
@@ -129,12 +133,23 @@ impl Reports {
                 format!("Node {} job(s) failed with status {code}", name(graph, at))
             }
             Input::Stop => "Received SIGTERM, removing the jobs of this DAG".to_owned(),
+            Input::Halt => format!(
+                "DAG is halted because halt file {}.halt exists",
+                self.file.display()
+            ),
+            Input::Resume => "DAG going from halted to not halted".to_owned(),
+            Input::Deferred(_) => return,
         };
         self.log(&text);
     }
 
     /// `NODE_STATUS_FILE`.
-    pub(super) fn status(&mut self, manager: &Manager, is_last: bool) -> anyhow::Result<()> {
+    pub(super) fn status(
+        &mut self,
+        manager: &Manager,
+        active: &BTreeMap<u32, Active>,
+        is_last: bool,
+    ) -> anyhow::Result<()> {
         let Some(file) = &manager.graph.status_file else {
             return Ok(());
         };
@@ -146,58 +161,8 @@ impl Reports {
             return Ok(());
         }
         self.told = Some(Instant::now());
-        let count = |stages: &[Stage]| {
-            let all = manager.progress().iter();
-            all.filter(|node| stages.contains(&node.stage)).count()
-        };
-        let status = match manager.ended() {
-            None => 3,
-            Some(0) => 5,
-            Some(_) => 6,
-        };
-        let mut text = format!(
-            "[\n  Type = \"DagStatus\";\n  DagFiles = {{ \"{}\" }};\n  Timestamp = {};\n  DagStatus = {status};\n  \
-             NodesTotal = {};\n  NodesDone = {};\n  NodesPre = {};\n  NodesQueued = {};\n  NodesPost = {};\n  \
-             NodesReady = {};\n  NodesUnready = {};\n  NodesFailed = {};\n  NodesFutile = {};\n]\n",
-            self.file.display(),
-            Timestamp::now().as_second(),
-            manager.graph.nodes.len(),
-            count(&[Stage::Done]),
-            count(&[Stage::Pre]),
-            count(&[Stage::Jobs]),
-            count(&[Stage::Post, Stage::Postable]),
-            count(&[Stage::Ready, Stage::Submittable]),
-            count(&[Stage::Waits]),
-            count(&[Stage::Failed]),
-            count(&[Stage::Futile]),
-        );
-        for (node, progress) in manager.graph.nodes.iter().zip(manager.progress()) {
-            let status = match progress.stage {
-                Stage::Waits => 0,
-                Stage::Ready | Stage::Submittable => 1,
-                Stage::Pre => 2,
-                Stage::Jobs => 3,
-                Stage::Postable | Stage::Post => 4,
-                Stage::Done => 5,
-                Stage::Failed => 6,
-                Stage::Futile => 7,
-            };
-            let _infallible = writeln!(
-                text,
-                "[\n  Type = \"NodeStatus\";\n  Node = \"{}\";\n  NodeStatus = {status};\n  RetryCount = {};\n]",
-                node.name, progress.retry
-            );
-        }
-        let now = Timestamp::now().as_second();
-        let next = if is_last {
-            0
-        } else {
-            now + STATUS_INTERVAL.as_secs().cast_signed()
-        };
-        let _infallible = writeln!(
-            text,
-            "[\n  Type = \"StatusEnd\";\n  EndTime = {now};\n  NextUpdate = {next};\n]"
-        );
+        let next = (!is_last).then_some(STATUS_INTERVAL);
+        let text = status_file::text(&self.file, manager, active, next);
         let draft = format!("{file}.tmp");
         std::fs::write(&draft, text)?;
         Ok(std::fs::rename(draft, file)?)
@@ -205,16 +170,33 @@ impl Reports {
 
     /// The last line of the log, and what programs read of the run as a whole.
     pub(super) fn end(&mut self, manager: &Manager, code: i32) -> anyhow::Result<()> {
-        let all = manager.progress().iter();
-        let done = all.filter(|node| node.stage == Stage::Done).count();
+        // By whether the node is a sub-DAG: how many there are, succeeded and failed.
+        let mut counts = [[0_usize; 3]; 2];
+        for (node, progress) in manager.graph.nodes.iter().zip(manager.progress()) {
+            let is_dag = matches!(node.description, Description::Graph(_));
+            let [all, succeeded, failed] = &mut counts[usize::from(is_dag)];
+            *all += 1;
+            *succeeded += usize::from(progress.stage == Stage::Done);
+            *failed += usize::from(progress.stage == Stage::Failed);
+        }
+        let ([jobs, dags], now) = (counts, Timestamp::now());
         let metrics = serde_json::json!({
             "client": "condor_dagman",
+            "type": "metrics",
             "start_time": self.began.as_second(),
-            "end_time": Timestamp::now().as_second(),
+            "end_time": now.as_second(),
+            "duration": now.duration_since(self.began).as_secs_f64(),
             "exitcode": code,
-            "jobs": manager.graph.nodes.len(),
-            "jobs_succeeded": done,
-            "jobs_failed": manager.status().1,
+            "dagman_id": self.id.to_string(),
+            "jobs": jobs[0],
+            "jobs_succeeded": jobs[1],
+            "jobs_failed": jobs[2],
+            "dag_jobs": dags[0],
+            "dag_jobs_succeeded": dags[1],
+            "dag_jobs_failed": dags[2],
+            "total_jobs": manager.graph.nodes.len(),
+            "total_jobs_run": manager.count(&[Stage::Done, Stage::Failed]),
+            "DagStatus": manager.status().0,
             "dag_status": manager.status().0,
         });
         std::fs::write(beside(&self.file, ".metrics"), format!("{metrics:#}\n"))?;

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use allotment_batch::dag::Script;
 
+use super::Outcome;
+
 /// What their arguments may name.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Facts {
@@ -17,31 +19,54 @@ pub(super) struct Facts {
     pub(super) parents: Vec<String>,
     pub(super) status: u32,
     pub(super) failed: usize,
+    pub(super) dag: u32,
+    pub(super) nodes: usize,
+    pub(super) queued: usize,
+    pub(super) done: usize,
+    pub(super) futile: usize,
+    pub(super) outcome: Outcome,
 }
 
-/// The line with `$JOB` and its kin filled in.
+/// Replaces the arguments that are macros, such as `$JOB`. As in DAGMan, a macro is a whole argument.
 pub(super) fn filled(line: &str, facts: &Facts) -> String {
-    let Facts { cluster, .. } = facts;
-    // Longer names first: `$JOBID` begins as `$JOB` does.
-    let known = [
-        ("$PRE_SCRIPT_RETURN", facts.pre.to_string()),
-        ("$DAG_PARENT_NAMES", facts.parents.join(",")),
-        ("$FAILED_COUNT", facts.failed.to_string()),
-        ("$MAX_RETRIES", facts.retries.to_string()),
-        ("$DAG_STATUS", facts.status.to_string()),
-        ("$CLUSTERID", cluster.to_string()),
-        ("$SUCCESS", (facts.value == 0).to_string()),
-        ("$RETURN", facts.value.to_string()),
-        ("$JOBID", format!("{cluster}.0")),
-        ("$RETRY", facts.retry.to_string()),
-        ("$NODE", facts.name.clone()),
-        ("$JOB", facts.name.clone()),
-    ];
-    let mut line = line.to_owned();
-    for (name, value) in known {
-        line = line.replace(name, &value);
-    }
-    line
+    let words = line.split_whitespace();
+    let words = words.map(|word| value(word, facts).unwrap_or_else(|| word.to_owned()));
+    words.collect::<Vec<_>>().join(" ")
+}
+
+fn value(word: &str, facts: &Facts) -> Option<String> {
+    let Facts {
+        cluster, outcome, ..
+    } = facts;
+    let codes = |format: fn((&i32, &u32)) -> String| {
+        let codes: Vec<String> = outcome.codes.iter().map(format).collect();
+        codes.join(",")
+    };
+    Some(
+        match word.strip_prefix('$')?.to_ascii_uppercase().as_str() {
+            "JOB" | "NODE" => facts.name.clone(),
+            "RETRY" => facts.retry.to_string(),
+            "MAX_RETRIES" => facts.retries.to_string(),
+            "DAG_PARENT_NAMES" => facts.parents.join(","),
+            "DAGID" => facts.dag.to_string(),
+            "DAG_STATUS" => facts.status.to_string(),
+            "NODE_COUNT" => facts.nodes.to_string(),
+            "QUEUED_COUNT" => facts.queued.to_string(),
+            "DONE_COUNT" => facts.done.to_string(),
+            "FAILED_COUNT" => facts.failed.to_string(),
+            "FUTILE_COUNT" => facts.futile.to_string(),
+            "CLUSTERID" => cluster.to_string(),
+            "JOBID" => format!("{cluster}.{}", outcome.n_jobs.saturating_sub(1)),
+            "JOB_COUNT" => outcome.n_jobs.to_string(),
+            "JOB_ABORT_COUNT" => outcome.n_aborted.to_string(),
+            "EXIT_CODES" => codes(|(code, _)| code.to_string()),
+            "EXIT_CODE_COUNTS" => codes(|(code, n)| format!("{code}:{n}")),
+            "RETURN" => facts.value.to_string(),
+            "PRE_SCRIPT_RETURN" => facts.pre.to_string(),
+            "SUCCESS" => if facts.value == 0 { "True" } else { "False" }.to_owned(),
+            _ => return None,
+        },
+    )
 }
 
 /// Runs it to its end; its exit code, or its signal below 0.
@@ -115,8 +140,11 @@ mod tests {
             parents: vec!["x".to_owned(), "y".to_owned()],
             ..Facts::default()
         };
-        let line = "p $JOB $JOBID $RETURN $DAG_PARENT_NAMES $OTHER";
-        assert_eq!(filled(line, &facts), "p a 7.0 3 x,y $OTHER");
+        let line = "p $JOB $JOBID $RETURN $DAG_PARENT_NAMES $OTHER $node $JOB.out $SUCCESS";
+        assert_eq!(
+            filled(line, &facts),
+            "p a 7.0 3 x,y $OTHER a $JOB.out False"
+        );
         for (line, dir, code) in [
             ("true", "", 0),
             ("bin/ls /nowhere", "/", 2),

@@ -1,9 +1,12 @@
 //! Tells the queue how a graph stands, for those who look at it there.
 
 use allotment_batch::dag::manager::Stage;
-use allotment_proto::allot::{DagNodeView, DagView, ReportDagRequest};
+use allotment_proto::allot::{
+    DagNodeView, DagView, EditJobsRequest, JobSpec, JobVariable, JobVariables, ReportDagRequest,
+};
 
 use super::Driver;
+use super::queue::all_of;
 
 /// What the queue knows.
 #[derive(Debug, Default)]
@@ -12,7 +15,21 @@ pub(super) struct Shown {
     nodes: Vec<(Stage, Option<u32>, u32)>,
     /// The graph is too large for one message.
     is_hopeless: bool,
+    /// The `DAG_` attributes in the ad of the DAG's job.
+    attributes: Vec<JobVariable>,
 }
+
+/// DAGMan's node counts, and the stages that each includes.
+const NODE_COUNTS: [(&str, &[Stage]); 8] = [
+    ("NodesDone", &[Stage::Done]),
+    ("NodesFailed", &[Stage::Failed]),
+    ("NodesFutile", &[Stage::Futile]),
+    ("NodesPostrun", &[Stage::Postable, Stage::Post]),
+    ("NodesPrerun", &[Stage::Pre]),
+    ("NodesQueued", &[Stage::Jobs]),
+    ("NodesReady", &[Stage::Ready, Stage::Submittable]),
+    ("NodesUnready", &[Stage::Waits]),
+];
 
 const fn word(stage: Stage) -> &'static str {
     match stage {
@@ -30,10 +47,46 @@ const fn word(stage: Stage) -> &'static str {
 impl Driver<'_> {
     /// Says what changed. The graph goes on whatever comes of it.
     pub(super) async fn show(&mut self) {
+        self.update_ad().await;
         self.report().await;
         // A queue that started again takes the whole alone, and this may be the last word.
         if self.shown.nodes.is_empty() {
             self.report().await;
+        }
+    }
+
+    /// Keeps DAGMan's progress attributes in the ad of the DAG's job.
+    async fn update_ad(&mut self) {
+        if self.own_job.is_none() {
+            return;
+        }
+        let manager = &self.manager;
+        let items = NODE_COUNTS
+            .iter()
+            .map(|(name, stages)| (*name, manager.count(stages)))
+            .chain([
+                ("NodesTotal", manager.graph.nodes.len()),
+                ("Status", manager.status().0 as usize),
+            ]);
+        let items = items.map(|(name, value)| JobVariable {
+            name: format!("DAG_{name}"),
+            value: value.to_string(),
+        });
+        let items: Vec<JobVariable> = items.collect();
+        if items == self.shown.attributes {
+            return;
+        }
+        let request = EditJobsRequest {
+            selection: all_of(self.args.id),
+            changes: JobSpec {
+                attributes: Some(JobVariables {
+                    items: items.clone(),
+                }),
+                ..JobSpec::default()
+            },
+        };
+        if self.queue.batch.client.edit_jobs(request).await.is_ok() {
+            self.shown.attributes = items;
         }
     }
 

@@ -6,8 +6,8 @@ use std::path::Path;
 use allotment_batch::dag::manager::{Limits, Manager, Order};
 use allotment_batch::dag::{Graph, config, read, rescue};
 
-use super::Args;
 use super::journal::Entry;
+use super::{Args, Submitted};
 use crate::exit::Failure;
 
 /// DAGMan's limit for each kind of script.
@@ -20,7 +20,7 @@ pub(super) struct Start {
     /// By node: the cluster that it was submitted as the last time.
     pub(super) clusters: BTreeMap<usize, u32>,
     /// Nodes whose cluster may have reached the queue.
-    pub(super) under_way: Vec<(usize, u32)>,
+    pub(super) under_way: Vec<(usize, Submitted)>,
 }
 
 /// Plays the journal of an interrupted run.
@@ -47,9 +47,9 @@ pub(super) fn replayed(args: &Args, entries: Vec<Entry>) -> anyhow::Result<Start
                     .into_iter()
                     .filter(|order| matches!(order, Order::Remove(_))),
             ),
-            Entry::Submitted(_, cluster) => {
-                clusters.insert(at, cluster);
-                open.insert(at, cluster);
+            Entry::Submitted(_, submitted) => {
+                clusters.insert(at, submitted.cluster);
+                open.insert(at, submitted);
             }
             Entry::Ended(_) => {
                 open.remove(&at);
@@ -79,13 +79,14 @@ fn prepared(args: &Args, has_journal: bool) -> anyhow::Result<(Manager, Vec<Orde
         text.map(std::borrow::Cow::into_owned)
             .map_err(std::io::Error::other)
     };
-    let mut graph =
-        read::read(&file, &read_file).map_err(|error| Failure::Usage(error.to_string()))?;
-    let latest = || (1..=rescue::MOST).rfind(|n| Path::new(&rescue::name(&file, *n)).exists());
+    let mut graph = read::read_all(&file, &args.also, &read_file)
+        .map_err(|error| Failure::Usage(error.to_string()))?;
+    let file = args.rescue_base();
     // What the journal of an interrupted run says began from the same file.
     let number = args
         .rescue
-        .or_else(|| latest().filter(|_| !args.force || has_journal));
+        .or_else(|| rescue::latest(&file).filter(|_| !args.force || has_journal))
+        .filter(|number| *number != 0);
     let saved = args
         .load_save
         .as_ref()
@@ -116,7 +117,7 @@ fn prepared(args: &Args, has_journal: bool) -> anyhow::Result<(Manager, Vec<Orde
         idle: args.max_idle.unwrap_or(set.idle),
         pre: args.max_pre.unwrap_or(set.pre),
         post: args.max_post.unwrap_or(set.post),
-        always_post: args.always_run_post || set.always_post,
+        always_post: args.always_run_post || (set.always_post && !args.dont_always_run_post),
     };
     Ok(Manager::new(graph, limits))
 }

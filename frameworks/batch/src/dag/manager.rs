@@ -10,6 +10,8 @@ use super::{Graph, Node, Part};
 
 /// What the jobs of a node are worth that did not run because its first script failed.
 const SKIPPED: i32 = -1004;
+/// `$DAG_STATUS` of a DAG that a halt ended.
+const HALTED: u32 = 6;
 
 /// Limits for what runs at a time; 0: none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -39,6 +41,12 @@ pub enum Input {
     Provisioned,
     /// The graph is to end.
     Stop,
+    /// No more PRE scripts or jobs start, except for the FINAL node. The DAG fails once nothing runs.
+    Halt,
+    /// Ends a halt.
+    Resume,
+    /// A node's jobs were ordered but not submitted, and wait for a new order.
+    Deferred(usize),
 }
 
 /// What is to be done.
@@ -95,6 +103,8 @@ pub struct Progress {
 }
 
 impl Stage {
+    const COUNT: usize = Self::Futile as usize + 1;
+
     /// Whether something is still to come of it by itself.
     const fn is_active(self) -> bool {
         matches!(
@@ -132,6 +142,9 @@ pub struct Manager {
     categories: BTreeMap<String, usize>,
     n_active: usize,
     n_failed: usize,
+    /// The number of nodes in each stage.
+    counts: [usize; Stage::COUNT],
+    is_halted: bool,
     /// Why it ends early: DAGMan's status, and the code to end with.
     ends: Option<(u32, i32)>,
     last_began: bool,
@@ -148,7 +161,11 @@ impl Manager {
             waits_for: node.parents.len(),
             ..Progress::default()
         });
+        let mut counts = [0; Stage::COUNT];
+        counts[Stage::Waits as usize] = graph.nodes.len();
         let mut manager = Self {
+            counts,
+            is_halted: false,
             nodes: nodes.collect(),
             graph,
             limits,
@@ -196,6 +213,25 @@ impl Manager {
     /// What is known of each node.
     pub fn progress(&self) -> &[Progress] {
         &self.nodes
+    }
+
+    /// The number of nodes in these stages.
+    pub fn count(&self, stages: &[Stage]) -> usize {
+        stages
+            .iter()
+            .map(|stage| self.counts[*stage as usize])
+            .sum()
+    }
+
+    /// Whether the last [`Input::Halt`] is still in effect.
+    pub const fn is_halted(&self) -> bool {
+        self.is_halted
+    }
+
+    /// Whether the DAG failed, even if a successful FINAL node makes it exit with 0.
+    pub fn needs_rescue(&self) -> bool {
+        self.ends.map_or(self.n_failed > 0, |(_, code)| code != 0)
+            || self.ended().is_some_and(|code| code != 0)
     }
 
     /// DAGMan's `$DAG_STATUS`, and how many nodes failed.
@@ -271,7 +307,13 @@ impl Manager {
             }
             Input::Provisioned => self.awaited = None,
             Input::Stop => self.stop(4, 1, &mut orders),
-            Input::Pre(..) | Input::Jobs(..) | Input::Post(..) => {}
+            Input::Halt => self.is_halted = true,
+            Input::Resume => self.is_halted = false,
+            Input::Deferred(at) if self.is_in(at, Stage::Jobs) && self.is_counted(at) => {
+                self.leave(Kind::Jobs);
+                self.submit(at, &mut orders);
+            }
+            Input::Pre(..) | Input::Jobs(..) | Input::Post(..) | Input::Deferred(_) => {}
         }
         self.go_on(&mut orders);
         orders
@@ -283,6 +325,8 @@ impl Manager {
 
     fn set(&mut self, at: usize, stage: Stage) {
         let before = std::mem::replace(&mut self.nodes[at].stage, stage);
+        self.counts[before as usize] -= 1;
+        self.counts[stage as usize] += 1;
         if self.node(at).part == Part::Service {
             return;
         }
@@ -457,10 +501,12 @@ impl Manager {
     /// Begins what nothing holds back any more.
     fn go_on(&mut self, orders: &mut Vec<Order>) {
         loop {
+            let is_paused = self.is_halted && !self.last_began;
             let next = self
                 .ready
                 .iter()
                 .copied()
+                .take_while(|_| !is_paused)
                 .find(|(_, at)| self.may_begin(*at));
             if let Some(place @ (_, at)) = next {
                 self.ready.remove(&place);
@@ -473,7 +519,8 @@ impl Manager {
                 } else {
                     self.submit(at, orders);
                 }
-            } else if self.has_room(Kind::Jobs)
+            } else if !is_paused
+                && self.has_room(Kind::Jobs)
                 && let Some((_, at)) = self.submittable.pop_first()
             {
                 self.enter(at, Stage::Jobs, Kind::Jobs);
@@ -483,6 +530,12 @@ impl Manager {
             {
                 self.enter(at, Stage::Post, Kind::Post);
                 orders.push(Order::Post(at));
+            } else if is_paused
+                && self.ends.is_none()
+                && !(self.ready.is_empty() && self.submittable.is_empty())
+                && self.running.values().all(|n| *n == 0)
+            {
+                self.stop(HALTED, 1, orders);
             } else if let Some(last) = self.graph.last
                 && self.n_active == 0
                 && !self.last_began
@@ -589,6 +642,44 @@ mod tests {
         let (mut manager, _) = Manager::new(graph(text), limits);
         assert_eq!(manager.take(Input::Jobs(3, 1)), []);
         assert_eq!(manager.ended(), Some(1));
+    }
+
+    #[test]
+    fn a_successful_final_node_does_not_prevent_the_rescue_file() {
+        let text = "JOB a x\nFINAL z x\n";
+        for (value, needs_rescue) in [(0, false), (1, true)] {
+            let (mut manager, _) = Manager::new(graph(text), Limits::default());
+            manager.take(Input::Jobs(0, value));
+            manager.take(Input::Jobs(1, 0));
+            assert_eq!(manager.ended(), Some(0));
+            assert_eq!(manager.needs_rescue(), needs_rescue);
+        }
+    }
+
+    #[test]
+    fn a_halted_dag_runs_only_post_scripts_and_its_final_node() {
+        let text = format!("{DIAMOND}FINAL z x\nSCRIPT POST a p\n");
+        let (mut manager, _) = Manager::new(graph(&text), Limits::default());
+        assert_eq!(manager.take(Input::Halt), []);
+        assert_eq!(manager.take(Input::Jobs(0, 0)), [Order::Post(0)]);
+        assert_eq!(manager.take(Input::Post(0, 0)), [Order::Jobs(4)]);
+        manager.take(Input::Jobs(4, 0));
+        assert_eq!((manager.ended(), manager.status().0), (Some(0), HALTED));
+        assert!(manager.needs_rescue());
+        assert_eq!(manager.count(&[Stage::Done]), 2);
+    }
+
+    #[test]
+    fn a_resumed_dag_submits_its_deferred_nodes() {
+        let (mut manager, _) = Manager::new(graph("JOB a x\nJOB b x\n"), Limits::default());
+        manager.take(Input::Halt);
+        assert_eq!(manager.take(Input::Deferred(1)), []);
+        assert_eq!(manager.take(Input::Resume), [Order::Jobs(1)]);
+        // A halt with nothing left to start is no failure.
+        for input in [Input::Halt, Input::Jobs(0, 0), Input::Jobs(1, 0)] {
+            manager.take(input);
+        }
+        assert_eq!((manager.ended(), manager.needs_rescue()), (Some(0), false));
     }
 
     #[test]

@@ -73,6 +73,14 @@ impl Place<'_> {
 /// # Errors
 /// The first line that makes no sense, or nodes that wait for each other in a circle.
 pub fn read(file: &str, files: Files<'_>) -> Result<Graph, ReadError> {
+    read_all(file, &[], files)
+}
+
+/// Reads several DAG files as one DAG. With `others`, node names start with `0.`, `1.` and so on.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_all(file: &str, others: &[String], files: Files<'_>) -> Result<Graph, ReadError> {
     let mut reader = Reader {
         files,
         graph: Graph::default(),
@@ -88,7 +96,15 @@ pub fn read(file: &str, files: Files<'_>) -> Result<Graph, ReadError> {
         dir: "",
         depth: 0,
     };
-    reader.file(&place)?;
+    let all = std::iter::once(file).chain(others.iter().map(String::as_str));
+    for (number, file) in all.enumerate() {
+        let prefix = others.first().map(|_| format!("{number}."));
+        reader.file(&Place {
+            file,
+            prefix: &prefix.unwrap_or_default(),
+            ..place
+        })?;
+    }
     if reader.graph.nodes.is_empty() {
         return Err(place.wrong("there is no node; write `JOB name file.sub`"));
     }

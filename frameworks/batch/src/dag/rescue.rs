@@ -14,6 +14,11 @@ pub fn name(file: &str, number: u32) -> String {
     format!("{file}.rescue{number:03}")
 }
 
+/// The number of the newest rescue file.
+pub fn latest(file: &str) -> Option<u32> {
+    (1..=MOST).rfind(|number| Path::new(&name(file, *number)).exists())
+}
+
 /// Where a save point of this name is: a bare name lies in `save_files` beside the graph.
 pub fn save_point(graph: &Path, name: &str) -> PathBuf {
     if name.contains('/') {
@@ -31,7 +36,9 @@ pub fn text(file: &str, manager: &Manager) -> String {
         .filter(|(node, progress)| progress.stage == Stage::Done && node.part == Part::Job)
         .map(|(node, _)| node.name.as_str())
         .collect();
-    let failed = all.filter(|(_, progress)| progress.stage == Stage::Failed);
+    let failed = all
+        .clone()
+        .filter(|(_, progress)| progress.stage == Stage::Failed);
     let failed: Vec<&str> = failed.map(|(node, _)| node.name.as_str()).collect();
     let mut text = format!(
         "# Rescue DAG file, of {file}\n# Total number of Nodes: {}\n# Nodes premarked DONE: {}\n\
@@ -41,8 +48,16 @@ pub fn text(file: &str, manager: &Manager) -> String {
         failed.len(),
         failed.join(",")
     );
-    for name in done {
-        let _infallible = writeln!(text, "DONE {name}");
+    for (node, progress) in all.filter(|(node, _)| node.part == Part::Job) {
+        let name = &node.name;
+        if progress.stage == Stage::Done {
+            let _infallible = writeln!(text, "DONE {name}");
+        }
+        let _infallible = match node.retries {
+            (0, _) => Ok(()),
+            (n, None) => writeln!(text, "RETRY {name} {n}"),
+            (n, Some(code)) => writeln!(text, "RETRY {name} {n} UNLESS-EXIT {code}"),
+        };
     }
     text
 }
