@@ -2,7 +2,9 @@
 
 use allotment_batch::core::job_ad;
 use allotment_classads::{Ad, Expression, Surroundings};
-use allotment_proto::allot::{JobId, JobSelection, JobView, ListHistoryRequest, ListJobsRequest};
+use allotment_proto::allot::{
+    JobClusterView, JobId, JobSelection, JobView, ListHistoryRequest, ListJobsRequest,
+};
 use jiff::Timestamp;
 
 use super::print::{self, Printer};
@@ -17,6 +19,8 @@ pub(super) struct Chosen {
     pub(super) owners: Vec<String>,
     pub(super) constraint: Option<Expression>,
     pub(super) now: i64,
+    /// Nothing was named, so the user's own jobs are meant.
+    pub(super) is_own_by_default: bool,
     /// None: any.
     states: Vec<String>,
     /// Not those that `max_idle` and `max_materialize` keep out of sight.
@@ -46,13 +50,16 @@ impl Chosen {
         let everybody = ["allusers", "all", "global"]
             .iter()
             .any(|word| words.has(word));
-        if own && !named && owners.is_empty() && constraint.is_none() && !everybody {
+        let is_own_by_default =
+            own && !named && owners.is_empty() && constraint.is_none() && !everybody;
+        if is_own_by_default {
             owners.push(user());
         }
         let states = [
             ("hold", "held"),
             ("held", "held"),
             ("run", "running"),
+            ("running", "running"),
             ("idle", "idle"),
         ]
         .into_iter();
@@ -61,6 +68,7 @@ impl Chosen {
                 .filter(|(word, _)| words.has(word))
                 .map(|(_, state)| state.to_owned())
                 .collect(),
+            is_own_by_default,
             materialized: false,
             names: None,
             selection: named.then_some(selection),
@@ -78,6 +86,52 @@ impl Chosen {
             .map(|(a, b)| [a, b].concat());
     }
 
+    /// Keeps the attributes that these expressions look at, after [`Self::narrow`].
+    pub(super) fn keep_attributes_of(&mut self, expressions: &[Expression]) {
+        let both = self.names.take().zip(print::names(expressions));
+        self.names = both.map(|(a, b)| [a, b].concat());
+    }
+
+    /// Whether the job ids include this one.
+    pub(super) fn names(&self, cluster: u32, proc: u32) -> bool {
+        self.selection.as_ref().is_none_or(|selection| {
+            selection.clusters.contains(&cluster)
+                || selection.jobs.contains(&JobId { cluster, proc })
+        })
+    }
+
+    pub(super) fn has_state(&self, state: &str) -> bool {
+        self.states.is_empty() || self.states.iter().any(|one| one == state)
+    }
+
+    /// Whether either all jobs of a cluster are meant or none.
+    pub(super) fn has_whole_clusters(&self) -> bool {
+        self.constraint.is_none()
+            && self.states.is_empty()
+            && self.selection.as_ref().is_none_or(|s| s.jobs.is_empty())
+    }
+
+    /// The clusters that are meant, given [`Self::has_whole_clusters`].
+    pub(super) fn clusters<'a>(
+        &self,
+        all: &'a [JobClusterView],
+    ) -> impl Iterator<Item = &'a JobClusterView> {
+        all.iter()
+            .filter(|cluster| self.names(cluster.cluster, 0) && self.has_owner(&cluster.owner))
+    }
+
+    fn has_owner(&self, owner: &String) -> bool {
+        self.owners.is_empty() || self.owners.contains(owner)
+    }
+
+    pub(super) fn is_true(&self, expression: &Expression, ad: &Ad) -> bool {
+        let surroundings = Surroundings {
+            now: self.now,
+            ..Surroundings::default()
+        };
+        expression.evaluate(ad, None, &surroundings).as_bool() == Some(true)
+    }
+
     fn needs_descriptions(&self) -> bool {
         let is_brief = |name: &String| {
             job_ad::BRIEF
@@ -90,15 +144,7 @@ impl Chosen {
     }
 
     pub(super) fn takes(&self, view: &JobView, ad: &Ad) -> bool {
-        let holds = self.constraint.as_ref().is_none_or(|constraint| {
-            let surroundings = Surroundings {
-                now: self.now,
-                ..Surroundings::default()
-            };
-            let value = constraint.evaluate(ad, None, &surroundings);
-            value.as_bool() == Some(true)
-        });
-        holds && (self.owners.is_empty() || self.owners.contains(&view.owner))
+        self.has_owner(&view.owner) && self.constraint.iter().all(|one| self.is_true(one, ad))
     }
 
     #[expect(clippy::cast_precision_loss, reason = "seconds")]
@@ -151,6 +197,41 @@ pub(super) async fn pages(
         }
     }
     Ok(())
+}
+
+/// The first unfinished job of each cluster; with its description if `whole`.
+pub(super) async fn first_jobs(
+    batch: &mut Batch,
+    clusters: &[&JobClusterView],
+    whole: bool,
+) -> anyhow::Result<Vec<JobView>> {
+    /// The most jobs that the queue returns at once.
+    const PAGE: usize = 2000;
+    let mut found = Vec::new();
+    let mut rest = clusters;
+    while let Some(chunk) = rest.chunks(PAGE).next() {
+        let jobs = chunk.iter().map(|cluster| JobId {
+            cluster: cluster.cluster,
+            proc: cluster.first(),
+        });
+        let request = ListJobsRequest {
+            selection: Some(JobSelection {
+                jobs: jobs.collect(),
+                ..JobSelection::default()
+            }),
+            whole: Some(whole),
+            ..ListJobsRequest::default()
+        };
+        let answer = batch.client.list_jobs(request).await;
+        let page = answer.map_err(|s| batch.refused(&s))?.into_inner();
+        let n_read = match page.jobs.last().filter(|_| page.more) {
+            Some(last) => chunk.partition_point(|cluster| cluster.cluster <= last.cluster),
+            None => chunk.len(),
+        };
+        rest = &rest[n_read..];
+        found.extend(page.jobs);
+    }
+    Ok(found)
 }
 
 /// Completed jobs that are left in the queue (`leave_in_queue`, `-spool`).

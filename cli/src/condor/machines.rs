@@ -72,19 +72,27 @@ async fn queues(ctx: &Context, by_owner: bool) -> anyhow::Result<Vec<Ad>> {
     for cluster in answer.map_err(|s| batch.refused(&s))?.into_inner().clusters {
         let [running, idle, held] = counts
             .entry(if by_owner {
-                cluster.owner
+                cluster.owner.clone()
             } else {
                 host.clone()
             })
             .or_default();
         *running += cluster.running;
-        *idle += cluster.idle;
+        *idle += cluster.idle.saturating_sub(cluster.unmaterialized());
         *held += cluster.held;
     }
+    let address = format!("<{}>", super::config_val::address(&batch.url));
+    let version = super::version();
     let ads = counts.into_iter().map(|(name, counts)| {
         let mut ad = Ad::default();
-        for (name, text) in [("Name", &name), ("Machine", &host)] {
-            ad.insert(name, Expression::Literal(Value::Text(text.as_str().into())));
+        for (name, text) in [
+            ("MyType", if by_owner { "Submitter" } else { "Scheduler" }),
+            ("Name", &name),
+            ("Machine", &host),
+            ("MyAddress", &address),
+            ("CondorVersion", version.lines().next().unwrap_or_default()),
+        ] {
+            ad.insert(name, Expression::Literal(Value::Text(text.into())));
         }
         for (state, count) in ["Running", "Idle", "Held"].into_iter().zip(counts) {
             for name in [format!("{state}Jobs"), format!("Total{state}Jobs")] {
@@ -137,7 +145,6 @@ pub(super) async fn list(ctx: &Context, words: &Words) -> anyhow::Result<ExitCod
         .collect();
     ads.truncate(words.number("limit")?.unwrap_or(usize::MAX));
     if let Some(mut printer) = Printer::of(words, now) {
-        printer.begin()?;
         printer.print(&ads)?;
         printer.end()?;
         return Ok(ExitCode::SUCCESS);

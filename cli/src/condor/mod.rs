@@ -2,8 +2,10 @@
 //! names.
 //!
 //! - `words`: options as HTCondor takes them; `print`: ads as it prints them.
-//! - `queue`: `condor_q` and `condor_history`; `machines`: `condor_status`; `userprio`.
-//! - `chosen`: which jobs a command means; `tables`: jobs for people.
+//! - `queue`: `condor_q`; `history`: `condor_history`; `machines`: `condor_status`; `userprio`.
+//! - `chosen`: which jobs a command means; `tables`, `batches`: jobs for people; `dags`: their DAGs.
+//! - `event_log`: the reader behind `wait`, `watch` (`condor_watch_q`) and `userlog`; `log_state`: job
+//!   status from events.
 //! - `act`: `condor_rm`, `_hold`, `_release`, `_vacate_job`, `_prio`, `_qedit`.
 //! - `submit`: `condor_submit`; `dag`: `condor_submit_dag`; `wait`: `condor_wait`.
 //! - `config_val`: `condor_config_val`; `classad_eval`.
@@ -11,17 +13,24 @@
 //! What is printed is for programs that read it, so it is HTCondor's to the letter where they look.
 
 mod act;
+mod batches;
 mod chosen;
 mod classad_eval;
 mod config_val;
 mod dag;
+mod dags;
+mod event_log;
+mod history;
+mod log_state;
 mod machines;
 mod print;
 mod queue;
 pub(crate) mod submit;
 mod tables;
+mod userlog;
 mod userprio;
 mod wait;
+mod watch;
 mod words;
 
 use std::ffi::OsString;
@@ -64,6 +73,7 @@ pub(crate) enum Tool {
     Vacate,
     Version,
     Wait,
+    Watch,
 }
 
 /// What each is called.
@@ -87,6 +97,7 @@ const TOOLS: &[(&str, Tool)] = &[
     ("condor_vacate_job", Tool::Vacate),
     ("condor_version", Tool::Version),
     ("condor_wait", Tool::Wait),
+    ("condor_watch_q", Tool::Watch),
 ];
 
 /// The command that this process was started as.
@@ -163,7 +174,9 @@ async fn dispatch(tool: Tool, arguments: Vec<String>) -> anyhow::Result<ExitCode
     let own: &[(&str, Takes)] = match tool {
         Tool::ClassadEval => return classad_eval::run(arguments),
         Tool::ConfigVal => config_val::OPTIONS,
-        Tool::Queue | Tool::History => queue::OPTIONS,
+        Tool::Queue => queue::OPTIONS,
+        Tool::History => history::OPTIONS,
+        Tool::Watch => watch::OPTIONS,
         Tool::Status => machines::OPTIONS,
         Tool::Submit => submit::OPTIONS,
         Tool::SubmitDag => dag::OPTIONS,
@@ -209,8 +222,9 @@ async fn dispatch(tool: Tool, arguments: Vec<String>) -> anyhow::Result<ExitCode
     let ctx = context(&words)?;
     match tool {
         Tool::ConfigVal => config_val::run(&ctx, &words).await,
-        Tool::Queue => queue::list(&ctx, &words).await,
-        Tool::History => queue::history(&ctx, &words).await,
+        Tool::Queue => queue::run(&ctx, &words).await,
+        Tool::History => history::run(&ctx, &words).await,
+        Tool::Watch => watch::run(&ctx, &words).await,
         Tool::Status => machines::list(&ctx, &words).await,
         Tool::Submit => submit::run(&ctx, &words).await,
         Tool::SubmitDag => dag::run(&ctx, &words).await,
@@ -234,11 +248,14 @@ fn context(words: &Words) -> Result<Context, Failure> {
         said.filter(|said| said.contains(':'))
     };
     Context::of_person(Connection {
-        master: address("pool").or_else(|| variable("ALLOT_MASTER")),
+        master: address("pool")
+            .or_else(|| address("collector"))
+            .or_else(|| variable("ALLOT_MASTER")),
         services: None,
         batch: address("name")
             .or_else(|| address("addr"))
             .or_else(|| address("remote"))
+            .or_else(|| address("schedd"))
             .or_else(|| variable("ALLOT_BATCH")),
         credentials: std::env::var_os("ALLOT_CREDENTIALS"),
         output: output::Format::Table,

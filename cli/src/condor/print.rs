@@ -50,6 +50,8 @@ pub(super) struct Printer {
     /// Letters behind `-af:`.
     letters: String,
     printed: usize,
+    /// The rows of `-af:h`, which are kept until the column widths are known.
+    rows: Vec<Vec<String>>,
     surroundings: Surroundings,
 }
 
@@ -115,6 +117,7 @@ impl Printer {
             columns,
             letters,
             printed: 0,
+            rows: Vec::new(),
             surroundings: Surroundings {
                 now,
                 zone: jiff::tz::TimeZone::system(),
@@ -139,19 +142,34 @@ impl Printer {
         self.letters.contains(letter)
     }
 
-    /// What comes before the first ad.
-    pub(super) fn begin(&self) -> anyhow::Result<()> {
-        if self.form == Form::Columns && self.has('h') {
-            let names: Vec<&str> = self.columns.iter().map(|c| c.said.as_str()).collect();
-            output::line(&names.join(self.between()))?;
+    /// The header and the rows of `-af:h`.
+    fn aligned_rows(&self) -> String {
+        let id = self.has('j').then(|| " ID".to_owned());
+        let names = self.columns.iter().map(|column| column.said.clone());
+        let header: Vec<String> = id.into_iter().chain(names).collect();
+        let mut widths = vec![0; header.len()];
+        let rows = std::iter::once(&header).chain(&self.rows);
+        for row in rows.clone() {
+            for (width, cell) in widths.iter_mut().zip(row) {
+                *width = cell.chars().count().max(*width);
+            }
         }
-        Ok(())
+        let mut text = String::new();
+        for row in rows {
+            let cells = row.iter().zip(&widths);
+            let cells: Vec<String> = cells
+                .map(|(cell, width)| format!("{cell:<width$}"))
+                .collect();
+            text += &cells.join(self.between());
+            text.push('\n');
+        }
+        text
     }
 
     fn between(&self) -> &'static str {
         match () {
             () if self.has('n') => "\n",
-            () if self.has(',') => ",",
+            () if self.has(',') => ", ",
             () if self.has('t') => "\t",
             () => " ",
         }
@@ -170,6 +188,7 @@ impl Printer {
     /// What comes after the last one.
     pub(super) fn end(&self) -> anyhow::Result<()> {
         match (self.form, self.printed) {
+            (Form::Columns, 1..) if self.has('h') => output::text(&self.aligned_rows()),
             (Form::Json, 1..) => output::text("\n]\n"),
             (Form::Xml, 0) => output::text(XML_HEAD).and_then(|()| output::text("</classads>\n")),
             (Form::Xml, _) => output::text("</classads>\n"),
@@ -177,7 +196,7 @@ impl Printer {
         }
     }
 
-    fn one(&self, ad: &Ad, out: &mut String) {
+    fn one(&mut self, ad: &Ad, out: &mut String) {
         let wanted = |name: &&str| {
             self.attributes.is_empty()
                 || self.attributes.iter().any(|a| a.eq_ignore_ascii_case(name))
@@ -195,15 +214,12 @@ impl Printer {
                 out.push('\n');
             }
             Form::Json | Form::JsonLines => {
-                let object: serde_json::Map<String, serde_json::Value> = attributes
-                    .map(|(name, expression)| (name.to_owned(), json(expression)))
-                    .collect();
-                let object = serde_json::Value::Object(object);
+                let members = attributes.map(json_member).collect::<Vec<_>>();
                 if self.form == Form::JsonLines {
-                    let _ = writeln!(out, "{object}");
+                    let _ = writeln!(out, "{{{}}}", members.join(", "));
                 } else {
                     out.push_str(if self.printed == 0 { "[\n" } else { "\n,\n" });
-                    let _ = write!(out, "{object:#}");
+                    let _ = write!(out, "{{\n  {}\n}}", members.join(",\n  "));
                 }
             }
             Form::Xml => {
@@ -224,11 +240,16 @@ impl Printer {
         }
     }
 
-    fn columns(&self, ad: &Ad, out: &mut String) {
+    fn columns(&mut self, ad: &Ad, out: &mut String) {
         let mut cells = Vec::new();
         if self.has('j') {
             let part = |name: &str| ad.get(name).map(ToString::to_string).unwrap_or_default();
-            cells.push(format!("{}.{}", part("ClusterId"), part("ProcId")));
+            let (cluster, proc) = (part("ClusterId"), part("ProcId"));
+            cells.push(match (self.has('l'), self.has('h')) {
+                (true, _) => format!("ID = {cluster}.{proc}"),
+                (false, true) => format!("{cluster:>4}.{proc:<3}"),
+                (false, false) => format!("{cluster}.{proc}"),
+            });
         }
         let mut is_formatted = false;
         for column in &self.columns {
@@ -258,6 +279,9 @@ impl Printer {
         if is_formatted && cells.is_empty() {
             return;
         }
+        if self.has('h') {
+            return self.rows.push(cells);
+        }
         out.push_str(&cells.join(self.between()));
         out.push('\n');
         if self.has('g') {
@@ -286,13 +310,28 @@ fn xml(expression: &Expression) -> String {
     }
 }
 
-fn json(expression: &Expression) -> serde_json::Value {
+fn json_member((name, expression): (&str, &Expression)) -> String {
+    format!("{}: {}", serde_json::Value::from(name), json(expression))
+}
+
+/// Only the escaped slashes of `"\/Expr(x)\/"` distinguish an expression from a string.
+fn json(expression: &Expression) -> String {
+    let joined = |parts: Vec<String>| parts.join(", ");
     match expression {
-        Expression::Literal(Value::Int(n)) => (*n).into(),
-        Expression::Literal(Value::Real(x)) => (*x).into(),
-        Expression::Literal(Value::Text(text)) => (&**text).into(),
-        Expression::Literal(Value::Bool(is)) => (*is).into(),
-        other => format!("/Expr({other})/").into(),
+        Expression::Literal(Value::Int(n)) => n.to_string(),
+        Expression::Literal(Value::Real(x)) if x.is_finite() => {
+            serde_json::Value::from(*x).to_string()
+        }
+        Expression::Literal(Value::Text(text)) => serde_json::Value::from(&**text).to_string(),
+        Expression::Literal(Value::Bool(is)) => is.to_string(),
+        Expression::Literal(Value::Undefined) => "null".to_owned(),
+        Expression::List(items) => format!("[{}]", joined(items.iter().map(json).collect())),
+        Expression::Ad(ad) => format!("{{{}}}", joined(ad.iter().map(json_member).collect())),
+        other => {
+            let quoted = serde_json::Value::from(other.to_string()).to_string();
+            let escaped = quoted.get(1..quoted.len() - 1).unwrap_or_default();
+            format!("\"\\/Expr({escaped})\\/\"")
+        }
     }
 }
 
@@ -369,6 +408,12 @@ fn formatted(format: &str, value: &Value) -> String {
     format!("{before}{text}{}", after.replace("%%", "%"))
 }
 
+/// An expression on the command line.
+pub(super) fn expression(text: &str) -> Result<Expression, Failure> {
+    text.parse()
+        .map_err(|error| Failure::Usage(format!("{text:?} is no ClassAd expression: {error}")))
+}
+
 /// `-constraint`.
 ///
 /// # Errors
@@ -377,9 +422,7 @@ pub(super) fn constraint(words: &Words) -> Result<Option<Expression>, Failure> {
     let mut all = None;
     for (_, said) in words.all("constraint") {
         let said = said.first().map(String::as_str).unwrap_or_default();
-        let read = said.parse::<Expression>().map_err(|error| {
-            Failure::Usage(format!("{said:?} is no ClassAd expression: {error}"))
-        })?;
+        let read = expression(said)?;
         all = Some(match all {
             None => read,
             Some(before) => format!("({before}) && ({read})")
@@ -418,7 +461,7 @@ mod tests {
             ),
             (
                 &["-af:V,", "RemoteHost", "JobStatus + 1"],
-                "\"slot1@n1\",3\n",
+                "\"slot1@n1\", 3\n",
             ),
             (
                 &[
@@ -448,7 +491,7 @@ mod tests {
             ),
             (
                 &["-jsonl", "-attributes", "Requirements"],
-                "{\"Requirements\":\"/Expr(Memory > 3)/\"}\n",
+                "{\"Requirements\": \"\\/Expr(Memory > 3)\\/\"}\n",
             ),
         ] {
             assert_eq!(printed(line, JOB), expected, "{line:?}");

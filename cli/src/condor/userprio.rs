@@ -18,9 +18,7 @@ pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("all", Takes::Nothing),
     ("setfactor", Takes::Words(2)),
     ("setceiling", Takes::Words(2)),
-    ("getreslist", Takes::Words(1)),
     ("usage", Takes::Nothing),
-    ("quotas", Takes::Nothing),
     ("grouporder", Takes::Nothing),
 ];
 
@@ -54,7 +52,10 @@ pub(super) async fn run(ctx: &Context, words: &Words) -> anyhow::Result<ExitCode
         output::line(&format!("The ceiling of {name} was set to {cores}"))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let accounts = account::all(&mut batch).await?;
+    let mut accounts = account::all(&mut batch).await?;
+    if words.has("grouporder") {
+        accounts.sort_by(|a, b| a.name.cmp(&b.name));
+    }
     let now = Timestamp::now().to_zoned(TimeZone::system());
     let width = accounts.iter().map(|account| account.name.chars().count());
     let width = width.max().unwrap_or(0).max(18);

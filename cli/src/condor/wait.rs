@@ -1,106 +1,130 @@
-//! `condor_wait`: reads a job event log until its jobs have ended. It asks nobody else.
+//! `condor_wait`: reads a job event log until its jobs have ended. It does not contact the queue.
 
-use std::collections::BTreeMap;
-use std::io::{Read as _, Seek as _, SeekFrom};
+use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use super::event_log::{Event, Reader, code};
+use super::log_state::LogState;
 use super::words::{Takes, Words};
 use crate::exit::Failure;
 use crate::job::parse;
 use crate::output;
 
-/// What it takes.
+/// Its options.
 pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("wait", Takes::Words(1)),
     ("num", Takes::Words(1)),
     ("status", Takes::Nothing),
     ("echo", Takes::Nothing),
+    ("allevents", Takes::Nothing),
 ];
 
-/// How often the file is looked at.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// What a log says of its jobs.
-#[derive(Debug, Default)]
-struct Jobs {
-    /// Whether they have ended.
-    known: BTreeMap<(u32, u32), bool>,
-    meant: Option<(u32, Option<u32>)>,
-}
-
-impl Jobs {
-    /// Takes the first line of an event: `005 (012.003.000) ...`; what it says, for people.
-    fn take(&mut self, line: &str) -> Option<String> {
-        let (number, rest) = line.split_once(" (")?;
-        let number: u32 = number.parse().ok().filter(|_| number.len() == 3)?;
-        let mut parts = rest.split([')', '.']);
-        let mut part = || parts.next()?.parse::<u32>().ok();
-        let job = (part()?, part()?);
-        let (cluster, proc) = self.meant.unwrap_or((job.0, None));
-        if job.0 != cluster || proc.is_some_and(|proc| proc != job.1) {
-            return None;
-        }
-        let what = match number {
-            0 => "submitted",
-            1 => "executing",
-            5 => "completed",
-            9 => "aborted by the user",
-            _ => return None,
-        };
-        let ended = matches!(number, 5 | 9);
-        let known = self.known.entry(job).or_default();
-        *known |= ended;
-        Some(format!("{}.{}.0 {what}", job.0, job.1))
-    }
-
-    fn ended(&self) -> usize {
-        self.known.values().filter(|ended| **ended).count()
-    }
-}
+/// How often the file is checked for new events.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(words: &Words) -> anyhow::Result<ExitCode> {
     let Some(file) = words.rest.first() else {
         let text = "name the event log of the jobs to wait for: condor_wait job.log [12.3]";
         return Err(Failure::Usage(text.to_owned()).into());
     };
-    let meant = words.rest.get(1).map(|job| parse(job)).transpose()?;
-    let (wanted, patience) = (words.number("num")?, words.number("wait")?);
-    let patience = patience.and_then(|seconds| u64::try_from(seconds).ok());
-    let began = tokio::time::Instant::now();
-    let mut opened = std::fs::File::open(file)
-        .map_err(|error| Failure::Usage(format!("Couldn't open {file}: {error}")))?;
-    let mut jobs = Jobs {
-        meant,
-        ..Jobs::default()
-    };
-    let mut rest = String::new();
-    let mut at = 0;
+    let selected = words.rest.get(1).map(|id| job_id(id)).transpose()?;
+    let (n_wanted, timeout) = (words.number("num")?, words.number("wait")?);
+    if n_wanted == Some(0) {
+        return Err(Failure::Usage("-num must be greater than zero".to_owned()).into());
+    }
+    let echo = Echo::of(words)?;
+    let timeout = timeout.map(|seconds| Duration::from_secs(seconds as u64));
+    let (start, mut reader) = (Instant::now(), Reader::open(Path::new(file))?);
+    let mut state = LogState::default();
     loop {
-        opened.seek(SeekFrom::Start(at))?;
-        let mut more = Vec::new();
-        at += opened.read_to_end(&mut more)? as u64;
-        if words.has("echo") {
-            output::bytes(&more)?;
-        }
-        rest.push_str(&String::from_utf8_lossy(&more));
-        let whole = rest.rfind('\n').map_or(0, |end| end + 1);
-        for line in rest.drain(..whole).as_str().lines() {
-            if let Some(said) = jobs.take(line)
-                && words.has("status")
+        while let Some(event) = reader.read()? {
+            let is_selected = selected.is_none_or(|(cluster, proc)| {
+                cluster == event.cluster && proc.zip(event.proc).is_none_or(|(a, b)| a == b)
+            });
+            if !is_selected {
+                continue;
+            }
+            state.apply(&event);
+            if let Some(echo) = echo {
+                output::text(&echo.text(&event))?;
+            }
+            if words.has("status")
+                && let Some(line) = status_line(&event)
             {
-                output::line(&said)?;
+                output::line(&line)?;
+            }
+            if let Some(n) = n_wanted.filter(|n| state.counts.ended() >= *n) {
+                // The spelling is HTCondor's.
+                output::line(&format!("Specifed number of jobs ({n}) done."))?;
+                return Ok(ExitCode::SUCCESS);
             }
         }
-        let (known, ended) = (jobs.known.len(), jobs.ended());
-        if known > 0 && ended >= wanted.unwrap_or(known) {
+        let is_one_job = matches!(selected, Some((_, Some(_))));
+        let expects_jobs = match state.counts.total() {
+            0 => state.is_materializing() || reader.is_mid_event(),
+            _ => state.is_materializing() && !is_one_job,
+        };
+        let is_done = state.counts.active() == 0 && !expects_jobs;
+        if is_done && n_wanted.is_none() && !words.has("allevents") {
             output::line("All jobs done.")?;
             return Ok(ExitCode::SUCCESS);
         }
-        if patience.is_some_and(|seconds| began.elapsed() >= Duration::from_secs(seconds)) {
+        if timeout.is_some_and(|timeout| start.elapsed() >= timeout) {
             output::line("Time expired.")?;
             return Ok(ExitCode::FAILURE);
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// `12`, `12.3`, or `12.3.0` as the log writes it.
+fn job_id(text: &str) -> Result<(u32, Option<u32>), Failure> {
+    let short = text.rsplit_once('.').map(|(short, _)| short);
+    parse(short.filter(|short| short.contains('.')).unwrap_or(text))
+}
+
+/// What `-status` prints for an event.
+fn status_line(event: &Event) -> Option<String> {
+    let what = match event.code {
+        code::SUBMITTED => "submitted".to_owned(),
+        code::EXECUTING => format!("executing on host {}", event.after("host: ")?),
+        code::TERMINATED => "completed".to_owned(),
+        code::ABORTED => "aborted".to_owned(),
+        _ => return None,
+    };
+    Some(format!("{}.{}.0 {what}", event.cluster, event.proc?))
+}
+
+/// The date format of `-echo`.
+#[derive(Debug, Clone, Copy)]
+enum Echo {
+    MonthAndDay,
+    Iso,
+}
+
+impl Echo {
+    fn of(words: &Words) -> Result<Option<Self>, Failure> {
+        match words.all("echo").next_back() {
+            None => Ok(None),
+            Some(("", _)) => Ok(Some(Self::MonthAndDay)),
+            Some((format, _)) if format.eq_ignore_ascii_case("ISO_DATE") => Ok(Some(Self::Iso)),
+            Some((format, _)) => Err(Failure::Usage(format!(
+                "-echo:{format} is not supported; use -echo or -echo:ISO_DATE"
+            ))),
+        }
+    }
+
+    fn text(self, event: &Event) -> String {
+        let date = event.after(") ").and_then(|rest| rest.split(' ').next());
+        match (
+            self,
+            date.and_then(|date| Some((date, date.split_once('-')?))),
+        ) {
+            (Self::MonthAndDay, Some((date, (_year, day)))) => {
+                event.text.replacen(date, &day.replace('-', "/"), 1)
+            }
+            _ => event.text.clone(),
+        }
     }
 }
