@@ -21,7 +21,8 @@ class Difference:
     allotment: list[str]
 
     def describe(self) -> list[str]:
-        changes = difflib.unified_diff(self.htcondor, self.allotment, n=2, lineterm="")
+        sides = self.htcondor or ["(empty)"], self.allotment or ["(empty)"]
+        changes = difflib.unified_diff(*sides, n=2, lineterm="")
         return [self.key, *(f"  {line}" for line in list(changes)[2:] if not line.startswith("@@"))]
 
 

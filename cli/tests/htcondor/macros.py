@@ -1,4 +1,8 @@
-"""Generates submit files that combine macros, functions and item lists, from a fixed seed."""
+"""Generates submit files that combine macros, functions and item lists, from a fixed seed.
+
+Every row has a value for every variable. HTCondor fills the others with leftovers, which the cases
+`language/short-row` and `language/variable-after-its-list` show.
+"""
 
 from random import Random
 
@@ -57,7 +61,7 @@ def _case(number: int) -> Case:
     parts += [_use(random, variables) for _ in range(random.randint(1, 2))]
     lines = [*_statements(random, variables), f'+Probe = "$(Process)|{"|".join(parts)}"', queue]
     if random.random() < 0.1:
-        lines += ["word = second", "queue"]
+        lines += ["word = second", f"queue {','.join(variables)} from (", "p q r", ")"]
     used = " ".join([*lines, *files.values()]).lower()
     # `sum`, `which` and `late` refer to `n` and `word`.
     needed = [name for name in _DEFINITIONS if name in used or name in ("n", "word")]
@@ -102,21 +106,21 @@ def _queue(random: Random) -> tuple[str, list[str], dict[str, str]]:
     if form == "count":
         return f"queue {random.choice(['', '3', '$(n)', '$(n) + 1', '$INT(n)'])}", [], {}
     names = random.choice([[], ["x"], ["x"], ["x", "y"], ["x", "y", "z"]])
-    if form != "from" and random.random() < 0.85:
+    if form != "from":
         names = names[:1]
     head = f"queue {count}{random.choice([',', ', ', ' ']).join(names)} {form}"
     part = f" {random.choice(_SLICES)}" if random.random() < 0.25 else ""
     variables = names or ["Item"]
     if form == "matching":
-        kind = random.choice(["", "", " files", " dirs"])
+        kind = random.choice(["", "", " files", " files", " dirs"])
         return f"{head}{kind}{part} {random.choice(_GLOBS)}", variables, dict(_FILES)
     if form == "in":
-        words = _words(random, random.randint(1, 4))
+        words = _words(random, random.randint(2, 4))
         lines = f"(\n{words}\n{_words(random, 1)}\n)"
         return f"{head}{part} {random.choice([words, f'({words})', lines])}", variables, {}
-    rows = [_words(random, random.randint(1, 3)) for _ in range(random.randint(2, 4))]
+    rows = [_words(random, random.randint(len(variables), 3)) for _ in range(random.randint(2, 4))]
     if random.random() < 0.2:
-        rows.insert(1, random.choice(["", "# note", "  padded  ", "a,,c", "'b c' d"]))
+        rows.insert(1, random.choice(["", "# a note", "  p  q  r  ", "a,,c", "'b c' d"]))
     table = "\n".join(rows) + "\n"
     source = random.choice([f"(\n{table})", "alpha.list", "$(word).list", "cat alpha.list |"])
     return f"{head}{part} {source}", variables, {"alpha.list": table}

@@ -150,12 +150,10 @@ dag() {
     finish_dag
 }
 
-# expand FILE: shows the attribute Probe of each job that the file would submit.
+# expand FILE: shows the attribute Probe of each job that the file would submit. A rejected file
+# submits none.
 expand() {
     label jobs
-    if condor_submit -dry-run - "$1" >"$STATE/stdout" 2>>"$STATE/messages"; then
-        sed -n 's/^Probe *= *//p' "$STATE/stdout"
-    else
-        echo rejected
-    fi
+    condor_submit -dry-run - "$1" >"$STATE/stdout" 2>>"$STATE/messages" &&
+        sed -n 's/\\t/\t/g; s/^Probe *= *//p' "$STATE/stdout"
 }
