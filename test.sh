@@ -77,6 +77,7 @@ tools=${CARGO_TARGET_DIR:-target}/python-tools
 "$tools/bin/ruff" check --quiet --no-cache .
 "$tools/bin/mypy" --strict --cache-dir=/dev/null benches/src
 "$tools/bin/mypy" --strict --cache-dir=/dev/null cli/tests/docker
+"$tools/bin/mypy" --strict --cache-dir=/dev/null cli/tests/htcondor
 "$tools/bin/mypy" --strict --cache-dir=/dev/null frameworks/batch/python/src
 
 step "documentation"

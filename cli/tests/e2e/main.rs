@@ -23,6 +23,7 @@ mod full_cluster;
 mod full_disk;
 mod full_disk_start;
 mod holes;
+mod htcondor;
 mod images;
 mod jobs;
 mod local;

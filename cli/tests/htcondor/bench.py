@@ -12,7 +12,7 @@ _TUNING = """
 CLAIM_WORKLIFE = -1
 SHADOW_WORKLIFE = 3600
 JOB_START_DELAY = 0
-# The stock intervals and plugin-free starters do less work than the cases' settings.
+# Less work than with the cases' settings: stock intervals, and no probing for Java or plugins.
 PERIODIC_EXPR_INTERVAL = 60
 SCHEDD_INTERVAL = 300
 UPDATE_INTERVAL = 300
