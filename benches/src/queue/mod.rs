@@ -22,6 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
     Million,
+    Rows,
     List,
     Matching,
     Short,
@@ -40,13 +41,14 @@ pub(crate) struct Args {
 /// Measures.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let percent = usize::from(args.percent);
-    let all = [Part::Million, Part::List, Part::Matching, Part::Short];
+    let all = [Part::Million, Part::Rows, Part::List, Part::Matching, Part::Short];
     for part in all
         .into_iter()
         .filter(|part| args.only.is_none_or(|only| only == *part))
     {
         table(&match part {
             Part::Million => million(allot, 10_000 * percent)?,
+            Part::Rows => rows(allot, 10_000 * percent)?,
             Part::List => list(allot, 10 * percent)?,
             Part::Matching => matching::measure(10 * percent)?,
             Part::Short => short(allot, percent)?,
@@ -158,6 +160,37 @@ fn million(allot: &Path, jobs: usize) -> anyhow::Result<Vec<Number>> {
             "HyperQueue 480 ms",
         ),
     ])
+}
+
+/// `queue ... from` a list in which every job has its own arguments and output.
+fn rows(allot: &Path, jobs: usize) -> anyhow::Result<Vec<Number>> {
+    const FILE: &str = "executable = /bin/echo\narguments = $(rest)\noutput = $(name).out\n\
+                        getenv = true\nlog = events.log\nqueue name, rest from list\n";
+    let row = |n: usize| format!("sample{n} --input /data/{}/f{n}.root --seed {}", n % 97, n * 7919);
+    let list: String = (0..jobs).map(|n| row(n) + "\n").collect();
+    let mut numbers = Vec::new();
+    for (limit, what, target) in [
+        ("", "", "10000 ms"),
+        ("max_materialize = 100\n", " with max_materialize", "1000 ms"),
+    ] {
+        let queue = Waiting::start(allot)?;
+        std::fs::write(queue.folder.path().join("list"), &list)?;
+        let before = queue.peak_kib()?;
+        let submitted = queue.submit(&format!("{limit}{FILE}"))?;
+        let each = (queue.peak_kib()? - before) * 1.024 / jobs as f64;
+        let last = if limit.is_empty() { jobs - 1 } else { 99 };
+        let shown = output(queue.condor(&format!("condor_q 1.{last} -af Arguments"))?)?;
+        ensure!(
+            format!("sample{last} {shown}") == row(last) + "\n",
+            "job {last} has {shown:?}"
+        );
+        let name = format!("submit {jobs} rows with getenv and an event log{what}");
+        numbers.extend([
+            Number::new(&name, ms(submitted), target, ""),
+            Number::new("peak memory of the queue for each", format!("{each:.2} KB"), "0.5 KB", ""),
+        ]);
+    }
+    Ok(numbers)
 }
 
 fn list(allot: &Path, clusters: usize) -> anyhow::Result<Vec<Number>> {

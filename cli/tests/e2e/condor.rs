@@ -2,6 +2,7 @@
 
 mod files;
 mod graphs;
+mod lists;
 mod parallel;
 mod users;
 

@@ -143,7 +143,7 @@ fn a_job_in_an_image_reads_its_inputs_and_brings_its_outputs_home() {
     let read = |name: &str| fs::read_to_string(path(name)).unwrap();
     assert_eq!(
         read("out"),
-        "entry: /mnt/mesos/sandbox/condor_exec.exe\ntyped\ninput\ndeep\nfrom the image\n\
+        "entry: /mnt/mesos/sandbox/job.sh\ntyped\ninput\ndeep\nfrom the image\n\
          /mnt/mesos/sandbox\n"
     );
     assert_eq!(read("made.csv"), "result\n");

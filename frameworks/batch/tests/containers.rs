@@ -83,9 +83,9 @@ fn a_sent_executable_is_handed_to_the_image_and_starts_in_the_scratch_folder() {
         .iter()
         .map(|uri| uri.output_file.clone().unwrap())
         .collect();
-    assert_eq!(files, ["condor_exec.exe", "hosts", "_condor_stdin"]);
+    assert_eq!(files, ["cat", "hosts", "_condor_stdin"]);
     let (command, container) = taken_apart(task);
-    let program = "/mnt/mesos/sandbox/condor_exec.exe";
+    let program = "/mnt/mesos/sandbox/cat";
     assert_eq!(command, words(&[program, "a", "b"]));
     assert_eq!(container.stdin(), "_condor_stdin");
     let docker = container.docker.unwrap();
@@ -266,7 +266,7 @@ fn what_cannot_be_had_is_refused_with_the_way_on() {
             "universe = docker".to_owned(),
             ["needs an image", "docker_image ="],
         ),
-        ("universe = java".to_owned(), ["not supported", "container"]),
+        ("universe = grid".to_owned(), ["not supported", "container"]),
         (
             "+WantDocker = true".to_owned(),
             ["no image", "docker_image ="],

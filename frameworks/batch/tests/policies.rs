@@ -3,8 +3,14 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail")]
 
 mod common;
+#[path = "policies/edits.rs"]
+mod edits;
+#[path = "policies/factory.rs"]
+mod factory;
 #[path = "policies/parallel.rs"]
 mod parallel;
+#[path = "policies/sharing.rs"]
+mod sharing;
 
 use std::time::Duration;
 

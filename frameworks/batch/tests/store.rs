@@ -102,7 +102,7 @@ fn a_queue_of_a_later_format_is_refused_and_left_as_it_is() {
     assert_eq!(mark(folder.path()), Some(1));
     let db = redb::Database::open(folder.path().join("queue.redb")).unwrap();
     let later = db.begin_write().unwrap();
-    let later_one = 5_u32.to_be_bytes();
+    let later_one = 6_u32.to_be_bytes();
     later
         .open_table(META)
         .unwrap()
@@ -112,10 +112,10 @@ fn a_queue_of_a_later_format_is_refused_and_left_as_it_is() {
     drop(db);
 
     let refused = Store::open(folder.path(), 5).unwrap_err().to_string();
-    for part in ["has format 5", "up to format 4", "start the version that"] {
+    for part in ["has format 6", "up to format 5", "start the version that"] {
         assert!(refused.contains(part), "{refused}");
     }
-    assert_eq!(mark(folder.path()), Some(5));
+    assert_eq!(mark(folder.path()), Some(6));
 }
 
 #[test]

@@ -227,7 +227,7 @@ fn a_job_that_was_held_for_its_memory_can_be_given_more() {
     assert_eq!(queue.offer("cpus:1; mem:256").len(), 1);
     assert_eq!(queue.core.show(key(1, 0)).unwrap().memory_mib, 256);
     let other = JobSpec {
-        executable: Some("/bin/false".to_owned()),
+        accounting_group: Some("other".to_owned()),
         ..JobSpec::default()
     };
     assert!(matches!(edit(&mut queue, other), Answer::Refused(_)));

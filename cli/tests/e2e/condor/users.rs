@@ -140,4 +140,30 @@ fn in_a_secured_cluster_the_queue_alone_is_open_to_its_users() {
             "lacks the right",
         );
     }
+    by(&pool, "daemon", "condor_rm 4").ok();
+    jobs_talk_to_the_queue_as_their_owner(&pool);
+}
+
+fn jobs_talk_to_the_queue_as_their_owner(pool: &Pool) {
+    let script = format!(
+        "PATH={}:/usr/bin:/bin
+         head -c 2500000 /dev/urandom > big
+         condor_chirp put big copy && condor_chirp fetch copy - | cmp - big && echo copied
+         condor_chirp fetch ../daemon/pem - || echo denied
+         _CONDOR_CHIRP_QUEUE=${{_CONDOR_CHIRP_QUEUE}}AAAA condor_chirp ulog forged || echo rejected
+         condor_chirp set_job_attr Stage 2
+         sleep 1000",
+        text(&pool.path("bin"))
+    );
+    pool.script("chirp.sh", &script);
+    let file = "executable = ../chirp.sh\noutput = said\nwant_io_proxy = true\nrequest_memory = 500\n\
+                periodic_hold = Stage == 2 && MemoryUsage > 0\nqueue\n";
+    pool.write("chirp.sub", file);
+    by(pool, "nobody", "condor_submit ../chirp.sub").ok();
+    crate::common::eventually("its memory is measured", || {
+        let code = by(pool, "nobody", "condor_q 5 -af HoldReasonCode").ok();
+        (code == "3\n").then_some(())
+    });
+    let said = by(pool, "nobody", "cat said; stat -c %U copy").ok();
+    assert_eq!(said, "copied\ndenied\nrejected\nnobody\n");
 }

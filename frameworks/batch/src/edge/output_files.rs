@@ -72,6 +72,12 @@ impl OutputFiles {
         Ok(())
     }
 
+    /// Creates the missing directories above a remap's destination `to`, to which `file` goes.
+    pub(crate) fn parents(&self, to: &str, file: &TransferFile) -> Result<(), TransferProblem> {
+        let create = || Path::new(to).parent().map_or(Ok(()), fs::create_dir_all);
+        touch(&self.access, to, create).map_err(|error| unwritable(file, &error))
+    }
+
     /// Makes a folder of the queue's own anew, with an empty one in it.
     pub(crate) fn fresh(&self, folder: &str, inside: &str) -> Result<(), TransferProblem> {
         super::kept::discard(folder.as_ref());

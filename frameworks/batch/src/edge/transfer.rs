@@ -256,6 +256,13 @@ async fn transfer(order: &Transfer, agents: &Agents) -> Result<Vec<String>, Trou
     if let Some(folder) = order.checkpoint.clone() {
         output = on_disk(move || output.fresh(&folder, FILES).map(|()| output)).await?;
     }
+    let remaps = order.wanted.iter().flat_map(|wanted| &wanted.remaps);
+    for (_, to) in remaps.filter(|(_, to)| to.starts_with('/')) {
+        let mut all = cargo.files.iter().chain(&cargo.folders);
+        if let Some(file) = all.find(|file| Path::new(&file.to).starts_with(to)) {
+            output.parents(to, file)?;
+        }
+    }
     for folder in &cargo.folders {
         output.folder(folder)?;
     }

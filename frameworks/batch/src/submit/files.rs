@@ -77,10 +77,8 @@ impl<'a> Files<'a> {
         let mut names = pattern.transfer_output.iter().flat_map(|list| &list.items);
         let folders = [&pattern.initial_dir, &pattern.output_destination];
         let mut folders = folders.into_iter().flatten().filter(is_marked);
-        let remaps = pattern.output_remaps.iter().flat_map(|list| &list.items);
         let outputs = [&pattern.output, &pattern.error, &pattern.log];
-        let outputs = outputs.into_iter().flatten();
-        let mut outputs = outputs.chain(remaps.map(|r| &r.value)).filter(is_marked);
+        let mut outputs = outputs.into_iter().flatten().filter(is_marked);
         inputs.all(|path| self.world.kind(Path::new(&*fill(path, words))).is_some())
             && names.all(|name| is_inside(&fill(name, words)))
             && folders.all(|path| self.folder(&fill(path, words)).is_ok())

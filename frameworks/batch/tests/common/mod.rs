@@ -6,6 +6,7 @@ use allotment_batch::core::job::JobKey;
 use allotment_batch::core::{
     Action, Answer, Core, Durable, Effect, Effects, Ended, Input, Record, Settings, Transfer,
 };
+use allotment_batch::store::Store;
 use allotment_framework_sdk::api::{Reason, Source, TaskState};
 use allotment_framework_sdk::{Call, Offer, Task, Update};
 use allotment_proto::allot::{
@@ -136,16 +137,43 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) fn new() -> Self {
+        let mut queue = Self::with(settings(), Durable::default());
+        queue.effects = Effects::none();
+        queue
+    }
+
+    /// A queue that recovers from `durable`, with the effects of its subscription.
+    pub(crate) fn with(settings: Settings, durable: Durable) -> Self {
         let now = Timestamp::from_secs(1_000_000_000);
         let mut queue = Self {
-            core: Core::recover(settings(), Durable::default(), now),
+            core: Core::recover(settings, durable, now),
             now,
             effects: Effects::none(),
             offers: 0,
         };
         queue.step(Input::Subscribed(framework()));
-        queue.effects = Effects::none();
         queue
+    }
+
+    /// Stores all records so far in `folder`, and starts another process on it.
+    pub(crate) fn restart(&mut self, folder: &std::path::Path, settings: Settings) {
+        let (mut store, _) = Store::open(folder, 100).unwrap();
+        let mut records = std::mem::take(&mut self.effects.persist);
+        records.retain(|record| !matches!(record, Record::Log { .. }));
+        records.push(Record::Framework(Some(framework())));
+        store.commit(records).unwrap();
+        drop(store);
+        *self = Self::with(settings, Store::open(folder, 100).unwrap().1);
+    }
+
+    /// The numbers of the events that were logged so far. The records stay.
+    pub(crate) fn events(&self) -> String {
+        let texts = self.effects.persist.iter().filter_map(|record| match record {
+            Record::Log { text, .. } => Some(text),
+            _ => None,
+        });
+        let events = texts.flat_map(|text| text.split_terminator("...\n"));
+        events.map(|event| &event[..3]).collect::<Vec<_>>().join(" ")
     }
 
     pub(crate) fn step(&mut self, input: Input) -> &mut Self {

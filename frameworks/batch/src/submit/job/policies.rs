@@ -238,15 +238,11 @@ impl Builder<'_> {
                         );
                         reader.refuse(Command::TransferOutputRemaps, &problem);
                     }
-                    let around = Path::new(&place)
-                        .parent()
-                        .filter(|_| place.starts_with('/'));
-                    let wrong = around.and_then(|around| self.files.folder(&text(around)).err());
                     items.push(JobVariable {
                         name: name.to_owned(),
                         value: place,
                     });
-                    wrong
+                    None
                 }
             };
             if let Some(problem) = problem {
