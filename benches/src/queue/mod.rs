@@ -41,7 +41,13 @@ pub(crate) struct Args {
 /// Measures.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let percent = usize::from(args.percent);
-    let all = [Part::Million, Part::Rows, Part::List, Part::Matching, Part::Short];
+    let all = [
+        Part::Million,
+        Part::Rows,
+        Part::List,
+        Part::Matching,
+        Part::Short,
+    ];
     for part in all
         .into_iter()
         .filter(|part| args.only.is_none_or(|only| only == *part))
@@ -166,12 +172,22 @@ fn million(allot: &Path, jobs: usize) -> anyhow::Result<Vec<Number>> {
 fn rows(allot: &Path, jobs: usize) -> anyhow::Result<Vec<Number>> {
     const FILE: &str = "executable = /bin/echo\narguments = $(rest)\noutput = $(name).out\n\
                         getenv = true\nlog = events.log\nqueue name, rest from list\n";
-    let row = |n: usize| format!("sample{n} --input /data/{}/f{n}.root --seed {}", n % 97, n * 7919);
+    let row = |n: usize| {
+        format!(
+            "sample{n} --input /data/{}/f{n}.root --seed {}",
+            n % 97,
+            n * 7919
+        )
+    };
     let list: String = (0..jobs).map(|n| row(n) + "\n").collect();
     let mut numbers = Vec::new();
     for (limit, what, target) in [
         ("", "", "10000 ms"),
-        ("max_materialize = 100\n", " with max_materialize", "1000 ms"),
+        (
+            "max_materialize = 100\n",
+            " with max_materialize",
+            "1000 ms",
+        ),
     ] {
         let queue = Waiting::start(allot)?;
         std::fs::write(queue.folder.path().join("list"), &list)?;
@@ -187,7 +203,12 @@ fn rows(allot: &Path, jobs: usize) -> anyhow::Result<Vec<Number>> {
         let name = format!("submit {jobs} rows with getenv and an event log{what}");
         numbers.extend([
             Number::new(&name, ms(submitted), target, ""),
-            Number::new("peak memory of the queue for each", format!("{each:.2} KB"), "0.5 KB", ""),
+            Number::new(
+                "peak memory of the queue for each",
+                format!("{each:.2} KB"),
+                "0.5 KB",
+                "",
+            ),
         ]);
     }
     Ok(numbers)

@@ -8,12 +8,13 @@
 //!   status from events.
 //! - `act`: `condor_rm`, `_hold`, `_release`, `_vacate_job`, `_prio`, `_qedit`.
 //! - `submit`: `condor_submit`; `dag`: `condor_submit_dag`; `wait`: `condor_wait`.
-//! - `config_val`: `condor_config_val`; `classad_eval`.
+//! - `config_val`: `condor_config_val`; `classad_eval`; `chirp`: `condor_chirp`.
 //!
 //! What is printed is for programs that read it, so it is HTCondor's to the letter where they look.
 
 mod act;
 mod batches;
+mod chirp;
 mod chosen;
 mod classad_eval;
 mod config_val;
@@ -54,6 +55,7 @@ pub(crate) use dag::graph_submission;
 /// A command of HTCondor's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tool {
+    Chirp,
     ClassadEval,
     ConfigVal,
     History,
@@ -79,6 +81,7 @@ pub(crate) enum Tool {
 /// What each is called.
 const TOOLS: &[(&str, Tool)] = &[
     ("classad_eval", Tool::ClassadEval),
+    ("condor_chirp", Tool::Chirp),
     ("condor_config_val", Tool::ConfigVal),
     ("condor_history", Tool::History),
     ("condor_hold", Tool::Hold),
@@ -172,6 +175,7 @@ pub(crate) async fn run(tool: Tool) -> ExitCode {
 
 async fn dispatch(tool: Tool, arguments: Vec<String>) -> anyhow::Result<ExitCode> {
     let own: &[(&str, Takes)] = match tool {
+        Tool::Chirp => return chirp::run(&arguments).await,
         Tool::ClassadEval => return classad_eval::run(arguments),
         Tool::ConfigVal => config_val::OPTIONS,
         Tool::Queue => queue::OPTIONS,

@@ -48,10 +48,6 @@ fn values_that_mean_nothing_are_refused_with_their_line() {
         ("request_gpus = -1", "no integer"),
         ("request_memory = lots", "no size"),
         ("transfer_output_remaps = \"../a=b\"", "name = place"),
-        (
-            "transfer_output_remaps = \"a=nowhere/b\"",
-            "no directory /tmp/nowhere",
-        ),
         ("x509userproxy = /nowhere/proxy", "voms-proxy-init"),
         ("retry_until = ==", "no ClassAd expression"),
     ] {

@@ -6,7 +6,9 @@ use super::Apart;
 fn a_long_list_is_materialized_on_demand_across_a_crash() {
     let (mut apart, pool) = Apart::start();
     let padding = "x".repeat(1000);
-    let rows: String = (0..20_000).map(|n| format!("f{n} {n} {padding}\n")).collect();
+    let rows: String = (0..20_000)
+        .map(|n| format!("f{n} {n} {padding}\n"))
+        .collect();
     pool.write("list", &rows);
     pool.write(
         "job.sub",

@@ -168,12 +168,19 @@ impl Queue {
 
     /// The numbers of the events that were logged so far. The records stay.
     pub(crate) fn events(&self) -> String {
-        let texts = self.effects.persist.iter().filter_map(|record| match record {
-            Record::Log { text, .. } => Some(text),
-            _ => None,
-        });
+        let texts = self
+            .effects
+            .persist
+            .iter()
+            .filter_map(|record| match record {
+                Record::Log { text, .. } => Some(text),
+                _ => None,
+            });
         let events = texts.flat_map(|text| text.split_terminator("...\n"));
-        events.map(|event| &event[..3]).collect::<Vec<_>>().join(" ")
+        events
+            .map(|event| &event[..3])
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     pub(crate) fn step(&mut self, input: Input) -> &mut Self {

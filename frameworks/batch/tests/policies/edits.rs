@@ -34,7 +34,10 @@ pub(super) fn edit(queue: &mut Queue, attributes: &[(&str, &str)]) -> Answer {
 #[test]
 fn the_next_run_gets_the_new_arguments_variables_and_files() {
     let mut queue = Queue::new();
-    submitted(&mut queue, "arguments = old\nerror = e\nenvironment = B=1\nqueue");
+    submitted(
+        &mut queue,
+        "arguments = old\nerror = e\nenvironment = B=1\nqueue",
+    );
     let attributes = [
         ("Arguments", "\"a 'b c'\""),
         ("environment", "\"A='x y'\""),
@@ -94,7 +97,13 @@ fn measured_memory_decides_policies_and_the_next_request() {
     submitted(&mut queue, lines);
     let task = queue.offer("cpus:1; mem:400").remove(0).id;
     assert!(queue.core.to_measure(queue.now).is_empty());
-    assert_eq!(queue.core.to_measure(queue.now + Duration::from_secs(5)).len(), 1);
+    assert_eq!(
+        queue
+            .core
+            .to_measure(queue.now + Duration::from_secs(5))
+            .len(),
+        1
+    );
     for (mib, state) in [(50, "running"), (40, "running"), (200, "held")] {
         queue.step(Input::Measured(vec![Sample {
             task: task.clone(),

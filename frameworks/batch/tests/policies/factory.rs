@@ -28,7 +28,10 @@ fn remove(queue: &mut Queue, proc: u32) {
 #[test]
 fn held_jobs_keep_their_places() {
     let mut queue = Queue::new();
-    submitted(&mut queue, "max_materialize = 2\non_exit_hold = true\nlog = l\nqueue 12");
+    submitted(
+        &mut queue,
+        "max_materialize = 2\non_exit_hold = true\nlog = l\nqueue 12",
+    );
     for task in queue.offer(ROOM) {
         queue.update(exited(&task.id, 0));
     }
@@ -40,7 +43,10 @@ fn held_jobs_keep_their_places() {
     queue.act(Action::Remove, &[1]);
     assert!(queue.core.is_empty());
     assert!(queue.effects.then.contains(&Effect::Dropped(1, 3..12)));
-    assert_eq!(queue.events(), "035 000 000 001 012 001 012 009 000 009 009 036");
+    assert_eq!(
+        queue.events(),
+        "035 000 000 001 012 001 012 009 000 009 009 036"
+    );
     assert!(queue.logged().contains("3 jobs from 0 items.\tIncomplete"));
 }
 
@@ -60,7 +66,10 @@ fn a_factory_survives_a_restart_with_its_hold_and_its_edits() {
     queue.act(Action::Hold, &[1]);
     remove(&mut queue, 0);
     queue.restart(folder.path(), settings());
-    assert_eq!((procs(&queue), queue.core.unmaterialized(1)), (vec![], 1..4));
+    assert_eq!(
+        (procs(&queue), queue.core.unmaterialized(1)),
+        (vec![], 1..4)
+    );
     queue.act(Action::Release, &[1]);
     edit(&mut queue, &[("JobMaterializeLimit", "2")]);
     queue.restart(folder.path(), settings());

@@ -42,7 +42,14 @@ fn a_job_starts_in_its_initial_directory_where_files_are_shared() {
     for (own, host, other, runs_as_queue, lines, expected) in [
         (None, "here", None, true, "", true),
         (None, "here", None, true, LIST, false),
-        (None, "here", None, true, "should_transfer_files = YES", false),
+        (
+            None,
+            "here",
+            None,
+            true,
+            "should_transfer_files = YES",
+            false,
+        ),
         (None, "here", None, false, "", false),
         (None, "far", None, true, "", false),
         (None, "far", Some("site"), true, "", false),
@@ -114,13 +121,19 @@ fn the_files_of_an_evicted_run_reach_the_next_one() {
             ..update(&task, TaskState::TaskKilled)
         });
         let transfer = queue.transfers().remove(0);
-        assert_eq!(transfer.checkpoint.as_deref(), Some("/kept/1/checkpoints/1.0/1"));
+        assert_eq!(
+            transfer.checkpoint.as_deref(),
+            Some("/kept/1/checkpoints/1.0/1")
+        );
         assert!(transfer.files.is_empty() && queue.offer(ROOM).is_empty());
         let outcome = Ok(());
         queue.step(Input::Transferred { task, outcome });
         assert_eq!(queue.state(1, 0) == "held", action == Some(Action::Hold));
         let next = queue.act(Action::Release, &[1]).offer(ROOM).remove(0);
         let mut inputs = next.uris.iter();
-        assert!(inputs.any(|uri| uri.value.ends_with("/1.0/1/files/")), "{next:?}");
+        assert!(
+            inputs.any(|uri| uri.value.ends_with("/1.0/1/files/")),
+            "{next:?}"
+        );
     }
 }
