@@ -198,6 +198,7 @@ class Scenario:
         mine = f"ClusterId == {self.schedd.submit(sub).cluster()}"
         yield "manager", rows(self.finished(mine, 1), "JobUniverse", "JobBatchName", "ExitCode")
         yield "order", Path("order").read_text()
+        yield "again without force", raises(Exception, lambda: self.htcondor.Submit.from_dag("two.dag", {}))
 
     def pool(self):
         htcondor, collector = self.htcondor, self.htcondor.Collector()

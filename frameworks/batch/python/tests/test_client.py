@@ -39,7 +39,18 @@ class Client(Case):
     def test_values_and_reasons_survive_the_queue(self):
         cluster = self.held()
         text = "-x=\"a\" 'b' \\ $(c)\n\x01é"
-        for value in (text, -3, 1e-7, True, None, [1, "}", [2.5]], {"a": ";"}, Expression("{ 1,2 }[0]")):
+        for value in (
+            text,
+            "/Expr(1)/",
+            '"\\/Expr(',
+            -3,
+            1e-7,
+            True,
+            None,
+            [1, "}", [2.5]],
+            {"a": ";"},
+            Expression("{ 1,2 }[0]"),
+        ):
             self.assertEqual(queue.edit(cluster, "Note", value), 1)
             self.assertEqual(queue.jobs(cluster, ["Note"]), [{"Note": value}])
         cluster, reason = self.held({"hold": False, "requirements": "false"}), "-all \"a\" 'b' $(c) `d`"

@@ -30,7 +30,7 @@ class Layer(Case):
             "Credd": lambda: htcondor.Collector().locate(htcondor.DaemonTypes.Credd),
             "include": lambda: Submit("include : more.sub"),
             "after `queue`": lambda: Submit("a = 1\nqueue\na = 2\nqueue"),
-            "outfile_dir": lambda: Submit.from_dag("a.dag", {"outfile_dir": "."}),
+            "valgrind": lambda: Submit.from_dag("a.dag", {"valgrind": True}),
             "use_oauth_services": lambda: Submit(use_oauth_services="box").issue_credentials(),
             "SCHEDD_NAME": lambda: htcondor.param.__setitem__("SCHEDD_NAME", "a"),
             "htcondor.SecMan": lambda: htcondor.SecMan,
@@ -76,6 +76,13 @@ class Layer(Case):
         for original in (Submit(a="1"), classad.ClassAd({"a": "1"})):
             copy.copy(original)["a"] = "2"
             self.assertEqual(original["a"], "1")
+
+    def test_an_expression_can_be_an_ad_or_a_list(self):
+        self.assertEqual(classad.ExprTree("[ a = 1 ]").eval(), {"a": 1})
+        self.assertEqual(classad.ExprTree('split("a b")').eval(), ["a", "b"])
+
+    def test_param_lists_its_settings_with_their_types(self):
+        self.assertIsInstance(dict(htcondor.param)["DETECTED_CPUS"], int)
 
     def test_version_1_warns_that_it_ignores_queue_arguments(self):
         description = htcondor.Submit(HELD)

@@ -3,7 +3,7 @@
 import shutil
 from pathlib import Path
 
-from allotment_batch import Queue
+from allotment_batch import Queue, quote
 from support import TESTS, Case
 
 
@@ -21,6 +21,7 @@ class Snakemake(Case):
         self.assertEqual(Path("total.txt").read_text(), "9+16\n")
         self.assertIn("Error in rule broken", done.stderr)
         self.assertFalse(Path("after.txt").exists())
-        ran = sorted((ad["JobBatchName"].split("-")[0], ad["ExitCode"], ad["Err"]) for ad in Queue().history())
+        ads = Queue().history(f"Iwd == {quote(str(Path.cwd()))}")
+        ran = sorted((ad["JobBatchName"].split("-")[0], ad["ExitCode"], ad["Err"]) for ad in ads)
         self.assertEqual([job[:2] for job in ran], [("broken", 1), ("square", 0), ("square", 0), ("total", 0)])
         self.assertIn("the rule fails", Path(ran[0][2]).read_text())

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import enum
-import json
 import os
 import re
 import time
 import warnings
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Literal
 
 from . import program, selection, submit_file, values
 from .selection import Jobs
@@ -135,12 +134,12 @@ class Queue:
             raise ValueError(f"limit must not be negative: {limit}")
         names = ",".join(map(values.attribute_name, attributes))
         options = ["-json", *(["-attributes", names] if names else [])]
-        ads: list[Any] = []
+        ads: list[Ad] = []
         for chosen in parts:
             if len(ads) == limit:
                 break
             most = [] if limit is None else ["-limit", str(limit - len(ads))]
-            ads += values.from_json(json.loads(self._run(*command, *options, *most, *chosen).checked() or "[]"))
+            ads += values.read_json(self._run(*command, *options, *most, *chosen).checked())
         return ads
 
     def _change(self, *command: str) -> program.Output:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
 from collections.abc import Mapping
@@ -123,15 +124,21 @@ def read(text: str) -> Any:
     return Expression(text)
 
 
-def from_json(value: Any) -> Any:
-    """Convert the output of `-json`, which writes expressions as `"/Expr(...)/"`."""
+def read_json(text: str) -> list[Ad]:
+    """Return the ads that `-json` printed."""
+    # Only the escaped slash tells an expression from a string, and decoding would drop it. No string holds NUL.
+    return [_from_json(ad) for ad in json.loads(text.replace(r'"\/Expr(', r'"\u0000(') or "[]")]
+
+
+def _from_json(value: Any) -> Any:
     if isinstance(value, dict):
-        return {name: from_json(item) for name, item in value.items()}
+        return {name: _from_json(item) for name, item in value.items()}
     if isinstance(value, list):
-        return [from_json(item) for item in value]
-    if isinstance(value, str) and value.startswith("/Expr(") and value.endswith(")/"):
+        return [_from_json(item) for item in value]
+    if isinstance(value, str) and value.startswith("\0("):
+        text = value[2:].removesuffix(")/")
         try:
-            return read(value[6:-2])
+            return read(text)
         except ValueError:
-            return Expression(value[6:-2])
+            return Expression(text)
     return value

@@ -9,24 +9,29 @@ from typing import Any
 from .. import program, submit_file
 from .errors import unsupported
 
-# By name in lower case, without `-` and `_`. Allotment's DAG runner always behaves as the `_IMPLIED` options ask.
-_FLAGS = {"force": "-force", "usedagdir": "-usedagdir", "importenv": "-import_env", "alwaysrunpost": "-alwaysrunpost"}
-_IMPLIED = {"updatesubmit", "suppressnotification", "allowversionmismatch"}
-_VALUES = {
-    **{name: f"-{name}" for name in ("maxjobs", "maxidle", "maxpre", "maxpost", "priority", "config")},
-    **{name: f"-{name}" for name in ("autorescue", "dorescuefrom")},
-    "batchname": "-batch-name",
-    "includeenv": "-include_env",
-    "insertenv": "-insert_env",
-    "loadsave": "-load_save",
-}
+
+def _key(name: str) -> str:
+    return name.lower().replace("-", "").replace("_", "")
+
+
+def _options(names: str) -> dict[str, str]:
+    return {_key(name): f"-{name}" for name in names.split()}
+
+
+_FLAGS = _options("force update_submit usedagdir import_env alwaysrunpost dontalwaysrunpost")
+_VALUES = _options(
+    "maxjobs maxidle maxpre maxpost priority config autorescue dorescuefrom batch-name include_env insert_env "
+    "load_save outfile_dir insert_sub_file"
+)
+# Allotment always behaves as these ask.
+_IMPLIED = _options("suppress_notification allowversionmismatch")
 
 
 def submit_text(filename: str, options: Mapping[str, Any]) -> str:
     """Write `FILENAME.condor.sub` and return its text."""
-    arguments = ["-no_submit", "-update_submit"]
+    arguments = ["-no_submit"]
     for name, value in options.items():
-        key = name.lower().replace("-", "").replace("_", "")
+        key = _key(name)
         if key in _VALUES:
             arguments += [_VALUES[key], _line(name, int(value) if isinstance(value, bool) else value)]
         elif key in _FLAGS:
