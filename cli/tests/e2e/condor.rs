@@ -4,6 +4,7 @@ mod files;
 mod graphs;
 mod lists;
 mod parallel;
+mod python;
 mod users;
 
 use std::path::{Path, PathBuf};
