@@ -1,7 +1,7 @@
 //! Which jobs a command means, and as much of their ads as it looks at.
 
 use allotment_batch::core::job_ad;
-use allotment_classads::{Ad, Expression, Surroundings};
+use allotment_classads::{Ad, Expression, Surroundings, Value};
 use allotment_proto::allot::{
     JobClusterView, JobId, JobSelection, JobView, ListHistoryRequest, ListJobsRequest,
 };
@@ -23,8 +23,6 @@ pub(super) struct Chosen {
     pub(super) is_own_by_default: bool,
     /// None: any.
     states: Vec<String>,
-    /// Not those that `max_idle` and `max_materialize` keep out of sight.
-    pub(super) materialized: bool,
     /// The attributes that are looked at; `None`: all.
     names: Option<Vec<String>>,
 }
@@ -45,7 +43,15 @@ impl Chosen {
                 Err(_) => owners.push(word.clone()),
             }
         }
-        let constraint = print::constraint(words)?;
+        let mut constraint = print::constraint(words)?;
+        if own && !owners.is_empty() && selection != JobSelection::default() {
+            let union = union(
+                &std::mem::take(&mut selection),
+                &std::mem::take(&mut owners),
+            );
+            let rest = constraint.map_or_else(|| "true".to_owned(), |rest| rest.to_string());
+            constraint = Some(print::expression(&format!("({union}) && ({rest})"))?);
+        }
         let named = selection != JobSelection::default();
         let everybody = ["allusers", "all", "global"]
             .iter()
@@ -69,7 +75,6 @@ impl Chosen {
                 .map(|(_, state)| state.to_owned())
                 .collect(),
             is_own_by_default,
-            materialized: false,
             names: None,
             selection: named.then_some(selection),
             owners,
@@ -157,6 +162,21 @@ impl Chosen {
     }
 }
 
+/// An expression for the jobs that have one of these ids or owners.
+fn union(ids: &JobSelection, owners: &[String]) -> String {
+    let clusters = ids.clusters.iter().map(|id| format!("ClusterId == {id}"));
+    let jobs = ids.jobs.iter();
+    let jobs = jobs.map(|id| format!("ClusterId == {} && ProcId == {}", id.cluster, id.proc));
+    let owners = owners
+        .iter()
+        .map(|name| format!("Owner == {}", Value::Text(name.as_str().into())));
+    clusters
+        .chain(jobs)
+        .chain(owners)
+        .collect::<Vec<_>>()
+        .join(" || ")
+}
+
 /// Unfinished jobs, a page at a time, with their ads; goes on while `take` wants more.
 pub(super) async fn pages(
     batch: &mut Batch,
@@ -167,7 +187,6 @@ pub(super) async fn pages(
         selection: chosen.selection.clone(),
         whole: Some(chosen.needs_descriptions()),
         states: chosen.states.clone(),
-        materialized: Some(chosen.materialized),
         // The first answer comes at once.
         limit: Some(200),
         ..ListJobsRequest::default()

@@ -174,8 +174,10 @@ fn prepare_files(args: &Args, words: &Words) -> anyhow::Result<Option<u32>> {
     let is_interrupted = args.path(".journal").exists();
     if is_interrupted {
         // Fails while the DAG runs.
-        let (journal, _) = Journal::open(&args.file, false)?;
-        if args.force {
+        let (journal, entries) = Journal::open(&args.file, false)?;
+        // A run that was killed in its FINAL node has left all its progress in a rescue file.
+        let has_rescue = entries.iter().any(|entry| entry.rescue().is_some());
+        if args.force || (has_rescue && !words.has("dorecovery")) {
             journal.remove()?;
         }
     }

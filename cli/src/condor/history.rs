@@ -150,6 +150,9 @@ pub(super) async fn run(ctx: &Context, words: &Words) -> anyhow::Result<ExitCode
         header()?;
         scan.read_queue(&mut batch, words.has("forwards")).await?;
     }
-    scan.printer.as_ref().map(Printer::end).transpose()?;
+    scan.printer
+        .as_ref()
+        .map(Printer::end_history)
+        .transpose()?;
     Ok(ExitCode::SUCCESS)
 }

@@ -190,19 +190,20 @@ pub(super) async fn list(ctx: &Context, words: &Words) -> anyhow::Result<ExitCod
     let in_state = |state: &str| ads.iter().filter(|ad| text(ad, "State") == state).count();
     let arch = ads.first().map(|ad| text(ad, "Arch")).unwrap_or_default();
     let counts = format!(
-        "{:>5} {:>5} {:>7} {:>9} {:>7} {:>10} {:>8} {:>6}",
+        "{:>5} {:>5} {:>7} {:>9} {:>7} {:>10} {:>6} {:>8} {:>6}",
         ads.len(),
         0,
         in_state("Claimed"),
         in_state("Unclaimed"),
         0,
         0,
+        in_state("Drained"),
         0,
-        in_state("Drained")
+        0
     );
     let kind = format!("{arch}/LINUX");
     out.push_str(&format!(
-        "\n{:>14} Total Owner Claimed Unclaimed Matched Preempting Backfill  Drain\n\n{kind:>14} {counts}\n\n\
+        "\n{:>14} Total Owner Claimed Unclaimed Matched Preempting  Drain Backfill BkIdle\n\n{kind:>14} {counts}\n\n\
          {:>14} {counts}\n",
         "", "Total"
     ));

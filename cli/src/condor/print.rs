@@ -185,10 +185,18 @@ impl Printer {
         output::text(&out)
     }
 
+    /// As [`Self::end`], but `condor_history` prints an empty JSON array if nothing matched.
+    pub(super) fn end_history(&self) -> anyhow::Result<()> {
+        match (self.form, self.printed) {
+            (Form::Json, 0) => output::text("[\n]\n"),
+            _ => self.end(),
+        }
+    }
+
     /// What comes after the last one.
     pub(super) fn end(&self) -> anyhow::Result<()> {
         match (self.form, self.printed) {
-            (Form::Columns, 1..) if self.has('h') => output::text(&self.aligned_rows()),
+            (Form::Columns, _) if self.has('h') => output::text(&self.aligned_rows()),
             (Form::Json, 1..) => output::text("\n]\n"),
             (Form::Xml, 0) => output::text(XML_HEAD).and_then(|()| output::text("</classads>\n")),
             (Form::Xml, _) => output::text("</classads>\n"),
@@ -282,11 +290,11 @@ impl Printer {
         if self.has('h') {
             return self.rows.push(cells);
         }
-        out.push_str(&cells.join(self.between()));
-        out.push('\n');
         if self.has('g') {
             out.push('\n');
         }
+        out.push_str(&cells.join(self.between()));
+        out.push('\n');
     }
 }
 
@@ -301,7 +309,7 @@ fn escaped(text: &str) -> String {
 fn xml(expression: &Expression) -> String {
     match expression {
         Expression::Literal(Value::Int(n)) => format!("<i>{n}</i>"),
-        Expression::Literal(Value::Real(x)) => format!("<r>{x:E}</r>"),
+        Expression::Literal(value @ Value::Real(_)) => format!("<r>{}</r>", plain(value)),
         Expression::Literal(Value::Text(text)) => format!("<s>{}</s>", escaped(text)),
         Expression::Literal(Value::Bool(is)) => {
             format!("<b v=\"{}\"/>", if *is { "t" } else { "f" })
@@ -368,6 +376,9 @@ fn formatted(format: &str, value: &Value) -> String {
     let Some((before, rest)) = format.split_once('%') else {
         return format.to_owned();
     };
+    if let Some(rest) = rest.strip_prefix('%') {
+        return format!("{before}%{}", formatted(rest, value));
+    }
     let at = rest.find(|c: char| c.is_ascii_alphabetic() && c != 'l' && c != 'h');
     let Some((spec, rest)) = at.map(|at| rest.split_at(at)) else {
         return format.to_owned();
@@ -385,7 +396,7 @@ fn formatted(format: &str, value: &Value) -> String {
         },
         ('x', value) => format!("{:x}", value.as_i64().unwrap_or(0)),
         ('f' | 'F' | 'e' | 'g', value) => match value.as_f64() {
-            Some(number) => format!("{number:.*}", precision.unwrap_or(6)),
+            Some(number) => real(kind, number, precision.unwrap_or(6)),
             None => return String::new(),
         },
         ('s' | 'v', Value::Text(text)) => match precision {
@@ -406,6 +417,24 @@ fn formatted(format: &str, value: &Value) -> String {
         (false, false) => format!("{text:>width$}"),
     };
     format!("{before}{text}{}", after.replace("%%", "%"))
+}
+
+/// `%f`, `%e` and `%g`.
+fn real(kind: char, number: f64, precision: usize) -> String {
+    let decimals = precision.saturating_sub(usize::from(kind == 'g'));
+    let scientific = format!("{number:.decimals$e}");
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+    let exponent: isize = exponent.parse().unwrap_or(0);
+    let trimmed = |text: &str| match text.split_once('.') {
+        Some(_) => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
+        None => text.to_owned(),
+    };
+    match (kind, decimals.checked_add_signed(-exponent)) {
+        ('e', _) => format!("{mantissa}e{exponent:+03}"),
+        ('g', Some(decimals)) if exponent >= -4 => trimmed(&format!("{number:.decimals$}")),
+        ('g', _) => format!("{}e{exponent:+03}", trimmed(mantissa)),
+        _ => format!("{number:.precision$}"),
+    }
 }
 
 /// An expression on the command line.
@@ -457,7 +486,7 @@ mod tests {
             (&["-af", "JobStatus", "Nothing", "X"], "2 undefined 1.5\n"),
             (
                 &["-af:lng", "ClusterId", "RemoteHost"],
-                "ClusterId = 7\nRemoteHost = slot1@n1\n\n",
+                "\nClusterId = 7\nRemoteHost = slot1@n1\n",
             ),
             (
                 &["-af:V,", "RemoteHost", "JobStatus + 1"],
@@ -484,6 +513,12 @@ mod tests {
             (
                 &["-format", "%-4s|", "JobStatus", "-format", "%.2f", "X"],
                 "2   |1.50",
+            ),
+            (
+                &[
+                    "-format", "%%%e|", "X", "-format", "%g|", "X", "-format", "%g", "X * 1e6",
+                ],
+                "%1.500000e+00|1.5|1.5e+06",
             ),
             (
                 &["-long", "-attributes", "procid,x"],

@@ -66,7 +66,6 @@ struct Query<'a> {
 
 pub(super) async fn run(ctx: &Context, words: &Words) -> anyhow::Result<ExitCode> {
     let mut chosen = Chosen::of(words, true)?;
-    chosen.materialized = true;
     let printer = Printer::of(words, chosen.now);
     chosen.narrow(printer.as_ref());
     let table = table(words);

@@ -108,14 +108,14 @@ impl Table {
         let _infallible = match self {
             Self::Jobs => writeln!(
                 out,
-                "{owner:<14} {submitted:>11} {ran:>12} {status:<2} {:<3} {size:<4} {command}",
+                "{owner:<14} {submitted:>11} {ran:>12} {status:<2} {:<3} {size:>4} {command}",
                 job.priority
             ),
             Self::Held => writeln!(out, "{owner:<14} {:>11} {reason}", date(job.since)),
             Self::Running => writeln!(out, "{owner:<14} {submitted:>11} {ran:>12} slot1@{host}"),
             Self::Idle => writeln!(
                 out,
-                "{owner:<14} {:<8} {:>5} {:>6} {:>6} {host}",
+                "{owner:<14} {:<8} {:>5} {:>6} {:>6} {}",
                 if job.image.is_some() {
                     "Container"
                 } else {
@@ -124,6 +124,7 @@ impl Table {
                 job.cpus.ceil(),
                 job.memory_mib,
                 job.starts,
+                job.host.as_deref().unwrap_or("undefined"),
             ),
             Self::History => writeln!(
                 out,

@@ -128,14 +128,14 @@ impl<'a> Screen<'a> {
                 n => format!("{n} "),
             });
             let cells = [format!("{name} ")].into_iter().chain(counts);
-            lines.push(cells.chain([job_ids(row)]).collect());
+            lines.push(cells.chain([job_ids(row) + " "]).collect());
         }
         let mut lines = aligned(&lines).into_iter();
         let mut text = format!("{}\n", lines.next().unwrap_or_default().trim_end());
         for (mut line, (_, row)) in lines.zip(&rows) {
-            let room = WIDTH.saturating_sub(line.chars().count());
+            let room = (WIDTH + 1).saturating_sub(line.chars().count());
             if self.shows("row-progress") && room >= BAR_WIDTH_MIN {
-                line = format!("{line} {}", bar(&row.counts, room));
+                line += &bar(&row.counts, room);
             }
             text += &output::paint(&line, tone(&row.counts), self.has_color);
             text.push('\n');

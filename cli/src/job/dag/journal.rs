@@ -20,6 +20,17 @@ pub(crate) enum Entry {
     Submitted(String, Submitted),
     /// The jobs of a node have ended: its next ones are others.
     Ended(String),
+    /// This run writes the rescue file with this number.
+    Rescue(u32),
+}
+
+impl Entry {
+    pub(crate) const fn rescue(&self) -> Option<u32> {
+        match self {
+            Self::Rescue(number) => Some(*number),
+            Self::Input(..) | Self::Submitted(..) | Self::Ended(_) => None,
+        }
+    }
 }
 
 /// The file; locked, so that a graph runs once.
@@ -57,6 +68,10 @@ fn entries(text: &str) -> Vec<Entry> {
             "halt" => Box::new(|_| Input::Halt),
             "resume" => Box::new(|_| Input::Resume),
             "deferred" => Box::new(Input::Deferred),
+            "rescue" => {
+                entries.extend(name.parse().ok().map(Entry::Rescue));
+                continue;
+            }
             "submit" => {
                 let cluster = number.and_then(|n| u32::try_from(n).ok());
                 let factory_jobs = words.next().and_then(|word| word.parse().ok());
@@ -129,6 +144,10 @@ impl Journal {
         });
     }
 
+    pub(super) fn rescues(&mut self, number: u32) {
+        self.text.push_str(&format!("rescue {number}\n"));
+    }
+
     /// Puts what was noted on disk.
     pub(super) fn keep(&mut self) -> anyhow::Result<()> {
         let text = std::mem::take(&mut self.text);
@@ -152,7 +171,7 @@ mod tests {
             .into_iter()
             .filter_map(|entry| match entry {
                 Entry::Submitted(_, one) => Some((one.cluster, one.factory_jobs)),
-                Entry::Input(..) | Entry::Ended(_) => None,
+                Entry::Input(..) | Entry::Ended(_) | Entry::Rescue(_) => None,
             })
             .collect();
         assert_eq!(submitted, [(7, None), (8, Some(100))]);

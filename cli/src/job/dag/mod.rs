@@ -32,7 +32,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::context::Context;
 use crate::output;
-pub(crate) use journal::Journal;
+pub(crate) use journal::{Entry, Journal};
 use queue::Queue;
 use reports::Reports;
 use shown::Shown;
@@ -147,6 +147,8 @@ struct Driver<'a> {
     /// How many of its jobs wait, as far as it knows.
     n_idle: usize,
     shown: Shown,
+    /// The number of the rescue file that this run writes.
+    rescue: Option<u32>,
 }
 
 /// Runs the graph to its end; its exit code.
@@ -154,6 +156,7 @@ pub(crate) async fn run(ctx: &Context, mut args: Args) -> anyhow::Result<ExitCod
     let is_job = args.id != 0;
     let (journal, entries) = Journal::open(&args.file, args.force)?;
     let is_replay = !entries.is_empty();
+    let rescue = entries.iter().find_map(Entry::rescue);
     let Start {
         manager,
         orders,
@@ -197,6 +200,7 @@ pub(crate) async fn run(ctx: &Context, mut args: Args) -> anyhow::Result<ExitCod
         since: 0,
         n_idle: 0,
         shown: Shown::default(),
+        rescue,
     };
     driver.mark().await?;
     driver.recover_outcomes(&orders).await?;
@@ -284,13 +288,41 @@ impl Driver<'_> {
         for input in &inputs {
             self.journal.note(&self.manager.graph, *input);
             self.reports.happened(&self.manager.graph, *input);
+            if let Input::Post(at, code) = *input
+                && let Some(cluster) = self.clusters.get(&at)
+            {
+                self.reports
+                    .post_script_ended(&self.manager.graph, at, *cluster, code);
+            }
         }
         self.journal.keep()?;
         let mut orders = Vec::new();
         for input in inputs {
             orders.extend(self.manager.take(input));
         }
+        // Before the FINAL node, which may read the file or be killed.
+        if self.rescue.is_none() && self.manager.needs_rescue() {
+            self.write_rescue()?;
+        }
         self.act(orders).await
+    }
+
+    fn write_rescue(&mut self) -> anyhow::Result<()> {
+        let file = self.args.rescue_base();
+        let number = self.rescue.unwrap_or_else(|| rescue::next(&file));
+        let name = rescue::name(&file, number);
+        if self.rescue.replace(number).is_none() {
+            self.journal.rescues(number);
+            self.journal.keep()?;
+            self.reports
+                .log(&format!("Writing Rescue DAG to {name}..."));
+            output::note(&format!(
+                "{name} names what is done; the next run does the rest"
+            ));
+        }
+        let draft = format!("{name}.tmp");
+        std::fs::write(&draft, rescue::text(&file, &self.manager))?;
+        Ok(std::fs::rename(draft, name)?)
     }
 
     async fn act(&mut self, orders: Vec<Order>) -> anyhow::Result<()> {
@@ -363,15 +395,7 @@ impl Driver<'_> {
     fn finish(&mut self, code: i32) -> anyhow::Result<()> {
         self.reports.status(&self.manager, &self.active, true)?;
         if self.manager.needs_rescue() {
-            let file = self.args.rescue_base();
-            let number = rescue::latest(&file).map_or(1, |latest| latest + 1);
-            let name = rescue::name(&file, number.min(rescue::MOST));
-            std::fs::write(&name, rescue::text(&file, &self.manager))?;
-            self.reports
-                .log(&format!("Writing Rescue DAG to {name}..."));
-            output::note(&format!(
-                "{name} names what is done; the next run does the rest"
-            ));
+            self.write_rescue()?;
         }
         self.reports.end(&self.manager, code)?;
         self.journal.remove()

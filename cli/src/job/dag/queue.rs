@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use allotment_proto::allot::{
     JobActionRequest, JobClusterView, JobId, JobSelection, JobView, ListClustersRequest,
-    ListHistoryRequest, ListHistoryResponse, ReserveClustersRequest, ShowJobRequest,
+    ListHistoryRequest, ListHistoryResponse, ListJobsRequest, ReserveClustersRequest,
+    ShowJobRequest,
 };
 use tonic::{Code, Response, Status};
 
@@ -119,13 +120,18 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// The first job of a cluster, if it exists. Waits for the queue.
+    /// The first unfinished job of a cluster, with its description. Waits for the queue.
     pub(super) async fn job(&mut self, cluster: u32) -> anyhow::Result<Option<JobView>> {
-        let job = JobId { cluster, proc: 0 };
-        let answer = self
-            .call(async |client| client.show_job(ShowJobRequest { job }).await)
+        let request = ListJobsRequest {
+            selection: Some(all_of(cluster)),
+            whole: Some(true),
+            limit: Some(1),
+            ..ListJobsRequest::default()
+        };
+        let mut page = self
+            .ask(async |client| client.list_jobs(request.clone()).await)
             .await?;
-        Ok(answer.ok())
+        Ok(page.jobs.pop())
     }
 
     /// The first job of a cluster, if the queue answers now.

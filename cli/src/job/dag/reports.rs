@@ -143,6 +143,25 @@ impl Reports {
         self.log(&text);
     }
 
+    /// Adds event 016 to the log of the nodes.
+    pub(super) fn post_script_ended(&self, graph: &Graph, at: usize, cluster: u32, code: i32) {
+        let now = Timestamp::now().to_zoned(TimeZone::system());
+        let how = match code {
+            0.. => format!("(1) Normal termination (return value {code})"),
+            _ => format!("(0) Abnormal termination (signal {})", code.unsigned_abs()),
+        };
+        let text = format!(
+            "016 ({cluster:03}.000.000) {} POST Script terminated.\n\t{how}\n    DAG Node: {}\n...\n",
+            now.strftime("%Y-%m-%d %H:%M:%S"),
+            name(graph, at)
+        );
+        let log = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(beside(&self.file, ".nodes.log"));
+        let _unwritable = log.and_then(|mut log| log.write_all(text.as_bytes()));
+    }
+
     /// `NODE_STATUS_FILE`.
     pub(super) fn status(
         &mut self,

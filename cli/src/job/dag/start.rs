@@ -25,6 +25,15 @@ pub(super) struct Start {
 
 /// Plays the journal of an interrupted run.
 pub(super) fn replayed(args: &Args, entries: Vec<Entry>) -> anyhow::Result<Start> {
+    // The journal continues from the rescue file before the one that it wrote.
+    let written = entries.iter().find_map(Entry::rescue);
+    let args = &Args {
+        rescue: args.rescue.or_else(|| {
+            let exists = |n: &u32| Path::new(&rescue::name(&args.rescue_base(), *n)).exists();
+            Some((1..written?).rfind(exists).unwrap_or(0))
+        }),
+        ..args.clone()
+    };
     let (mut manager, _) = prepared(args, !entries.is_empty())?;
     let names: BTreeMap<String, usize> = manager
         .graph
@@ -35,7 +44,10 @@ pub(super) fn replayed(args: &Args, entries: Vec<Entry>) -> anyhow::Result<Start
         .collect();
     let (mut clusters, mut open, mut orders) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for entry in entries {
-        let (Entry::Input(name, _) | Entry::Submitted(name, _) | Entry::Ended(name)) = &entry;
+        let (Entry::Input(name, _) | Entry::Submitted(name, _) | Entry::Ended(name)) = &entry
+        else {
+            continue;
+        };
         let Some(&at) = names.get(name) else {
             continue;
         };
@@ -54,6 +66,7 @@ pub(super) fn replayed(args: &Args, entries: Vec<Entry>) -> anyhow::Result<Start
             Entry::Ended(_) => {
                 open.remove(&at);
             }
+            Entry::Rescue(_) => {}
         }
     }
     let mut under_way = Vec::new();

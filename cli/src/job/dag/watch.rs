@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_batch::dag::manager::{Input, Order};
+use allotment_batch::submit::spec::is_late;
 use allotment_proto::allot::{ClusterSubmission, JobSelection, JobView, ListHistoryRequest};
 
 use super::Driver;
@@ -23,11 +24,9 @@ pub(crate) struct Submitted {
 
 impl Submitted {
     pub(super) fn of(cluster: &ClusterSubmission) -> Self {
-        let is_factory =
-            cluster.template.max_running.is_some() || cluster.template.max_idle.is_some();
         Self {
             cluster: cluster.cluster(),
-            factory_jobs: is_factory.then(|| super::nodes::n_jobs(cluster)),
+            factory_jobs: is_late(&cluster.template).then(|| super::nodes::n_jobs(cluster)),
         }
     }
 }

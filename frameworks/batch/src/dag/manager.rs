@@ -228,15 +228,18 @@ impl Manager {
         self.is_halted
     }
 
-    /// Whether the DAG failed, even if a successful FINAL node makes it exit with 0.
+    /// Whether the DAG has failed and at most its FINAL node is left, whose success changes only the
+    /// exit code.
     pub fn needs_rescue(&self) -> bool {
-        self.ends.map_or(self.n_failed > 0, |(_, code)| code != 0)
-            || self.ended().is_some_and(|code| code != 0)
+        let code = self.ended();
+        (self.last_began && self.status().0 != 0) || code.is_some_and(|code| code != 0)
     }
 
     /// DAGMan's `$DAG_STATUS`, and how many nodes failed.
     pub fn status(&self) -> (u32, usize) {
         let status = match self.ends {
+            // `ABORT-DAG-ON … RETURN 0` is a success.
+            Some((_, 0)) => 0,
             Some((status, _)) => status,
             None if self.n_failed > 0 => 2,
             None => 0,
@@ -650,6 +653,7 @@ mod tests {
         for (value, needs_rescue) in [(0, false), (1, true)] {
             let (mut manager, _) = Manager::new(graph(text), Limits::default());
             manager.take(Input::Jobs(0, value));
+            assert_eq!(manager.needs_rescue(), needs_rescue);
             manager.take(Input::Jobs(1, 0));
             assert_eq!(manager.ended(), Some(0));
             assert_eq!(manager.needs_rescue(), needs_rescue);

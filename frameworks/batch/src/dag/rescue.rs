@@ -19,6 +19,11 @@ pub fn latest(file: &str) -> Option<u32> {
     (1..=MOST).rfind(|number| Path::new(&name(file, *number)).exists())
 }
 
+/// The number of the rescue file to write next. The last one is overwritten.
+pub fn next(file: &str) -> u32 {
+    latest(file).map_or(1, |number| MOST.min(number + 1))
+}
+
 /// Where a save point of this name is: a bare name lies in `save_files` beside the graph.
 pub fn save_point(graph: &Path, name: &str) -> PathBuf {
     if name.contains('/') {
@@ -42,11 +47,14 @@ pub fn text(file: &str, manager: &Manager) -> String {
     let failed: Vec<&str> = failed.map(|(node, _)| node.name.as_str()).collect();
     let mut text = format!(
         "# Rescue DAG file, of {file}\n# Total number of Nodes: {}\n# Nodes premarked DONE: {}\n\
-         # Nodes that failed: {}\n#   {},<ENDLIST>\n\n",
+         # Nodes that failed: {}\n#   {}<ENDLIST>\n\n",
         manager.graph.nodes.len(),
         done.len(),
         failed.len(),
-        failed.join(",")
+        failed
+            .iter()
+            .flat_map(|name| [*name, ","])
+            .collect::<String>()
     );
     for (node, progress) in all.filter(|(node, _)| node.part == Part::Job) {
         let name = &node.name;
