@@ -225,7 +225,7 @@ pub(crate) fn graph_submission(
     inherited: &[String],
 ) -> anyhow::Result<String> {
     const VARIABLES: &str = "ALLOT_BATCH, ALLOT_MASTER, ALLOT_CREDENTIALS, XDG_CONFIG_HOME, PATH, HOME, USER, \
-                             PYTHONPATH, PERL*, PEGASUS_*, TZ, LANG, LC_ALL";
+                             PYTHONPATH, PERL*, PEGASUS_*, TZ, LANG, LC_ALL, _CONDOR_DAGMAN_*";
     let file = args.file.to_string_lossy();
     for name in [
         Some(&*file),

@@ -168,7 +168,8 @@ impl Printer {
 
     fn between(&self) -> &'static str {
         match () {
-            () if self.has('n') => "\n",
+            () if self.has('n') && self.has('g') => "\n",
+            () if self.has('n') => "\n ",
             () if self.has(',') => ", ",
             () if self.has('t') => "\t",
             () => " ",
@@ -274,6 +275,7 @@ impl Printer {
             }
             let raw = ad.get(&column.said).filter(|_| self.has('r'));
             let text = match (raw, &value) {
+                (Some(Expression::Literal(value)), _) => plain(value),
                 (Some(expression), _) => expression.to_string(),
                 (None, Value::Text(text)) if !self.has('V') => text.to_string(),
                 (None, value) => plain(value),

@@ -162,6 +162,7 @@ pub(crate) async fn run(ctx: &Context, mut args: Args) -> anyhow::Result<ExitCod
         orders,
         clusters,
         under_way,
+        rescue_read,
     } = start::replayed(&args, entries)?;
     for warning in &manager.graph.warnings {
         output::note(warning);
@@ -174,13 +175,15 @@ pub(crate) async fn run(ctx: &Context, mut args: Args) -> anyhow::Result<ExitCod
         None
     };
     if !is_replay {
+        // A new file rather than a truncated one, which the queue may still have open.
         remove_if_present(&args.path(".nodes.log"))?;
+        std::fs::File::create(args.path(".nodes.log"))?;
         // For a job, `condor_submit_dag` has removed it, so one that exists now is meant for this run.
         if !is_job {
             remove_if_present(&args.path(".halt"))?;
         }
     }
-    let mut reports = Reports::begin(&args, &manager.graph)?;
+    let mut reports = Reports::begin(&args, &manager, rescue_read)?;
     if is_replay {
         reports.log("Running in RECOVERY mode...");
     }
@@ -379,7 +382,12 @@ impl Driver<'_> {
             retries: node.map_or(0, |node| node.retries.0),
             value: progress.value.unwrap_or(0),
             pre: progress.pre.unwrap_or(-1),
-            cluster: self.clusters.get(&at).copied().unwrap_or(0),
+            cluster: self
+                .clusters
+                .get(&at)
+                .copied()
+                .filter(|_| progress.value != Some(nodes::NOT_SUBMITTED)),
+            is_pre: progress.stage == Stage::Pre,
             parents: parents.map(|node| node.name.clone()).collect(),
             status,
             failed,

@@ -18,7 +18,7 @@ use crate::job::submit::let_grow;
 const AT_ONCE: usize = 500;
 const BYTES_AT_ONCE: usize = allotment_proto::MESSAGE_LEN_MAX / 4;
 /// What a node is worth whose jobs could not be submitted.
-const NOT_SUBMITTED: i32 = -1001;
+pub(super) const NOT_SUBMITTED: i32 = -1001;
 /// A longer list of parents is left out of a node's ad.
 const PARENT_NAMES_LEN_MAX: usize = 2000;
 
@@ -190,9 +190,10 @@ fn described(driver: &Driver<'_>, at: usize, id: u32) -> anyhow::Result<ClusterS
         before.push(format!("priority = {priority}"));
     }
     let line = |variable: &Variable| format!("{} = {}", variable.name, variable.value);
-    before.extend(graph.attributes.iter().map(line));
-    let (last, first): (Vec<&Variable>, Vec<&Variable>) =
-        node.variables.iter().partition(|variable| variable.last);
+    let (last, first): (Vec<&Variable>, Vec<&Variable>) = node
+        .variables
+        .iter()
+        .partition(|variable| variable.last.unwrap_or(manager.limits.appends_variables));
     before.extend(first.into_iter().map(line));
     let last: Vec<String> = last.into_iter().map(line).collect();
     let text = assembled(&before, &text, &last, true);

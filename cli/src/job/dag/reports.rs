@@ -24,6 +24,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Reports {
     file: PathBuf,
     id: u32,
+    rescue_read: u32,
     log: File,
     pub(super) jobstate: Jobstate,
     began: Timestamp,
@@ -41,13 +42,14 @@ fn name(graph: &Graph, at: usize) -> &str {
 }
 
 impl Reports {
-    pub(super) fn begin(args: &Args, graph: &Graph) -> anyhow::Result<Self> {
-        let (id, path) = (args.id, args.debug_log());
+    pub(super) fn begin(args: &Args, manager: &Manager, rescue_read: u32) -> anyhow::Result<Self> {
+        let (graph, id, path) = (&manager.graph, args.id, args.debug_log());
         let log = OpenOptions::new().create(true).append(true).open(&path);
         let log = log.with_context(|| format!("cannot write {}", path.display()))?;
         let mut reports = Self {
             file: args.file.clone(),
             id,
+            rescue_read,
             log,
             began: Timestamp::now(),
             told: None,
@@ -60,7 +62,7 @@ impl Reports {
         ));
         reports.log(&format!("Dag contains {n} total nodes"));
         if let Some(drawing) = &graph.drawing {
-            std::fs::write(drawing, drawn(graph))?;
+            std::fs::write(drawing, drawn(manager))?;
         }
         Ok(reports)
     }
@@ -162,16 +164,13 @@ impl Reports {
         let _unwritable = log.and_then(|mut log| log.write_all(text.as_bytes()));
     }
 
-    /// `NODE_STATUS_FILE`.
+    /// Updates `NODE_STATUS_FILE` and `DOT … UPDATE`.
     pub(super) fn status(
         &mut self,
         manager: &Manager,
         active: &BTreeMap<u32, Active>,
         is_last: bool,
     ) -> anyhow::Result<()> {
-        let Some(file) = &manager.graph.status_file else {
-            return Ok(());
-        };
         if !is_last
             && self
                 .told
@@ -180,6 +179,13 @@ impl Reports {
             return Ok(());
         }
         self.told = Some(Instant::now());
+        let graph = &manager.graph;
+        if let Some(drawing) = graph.drawing.as_ref().filter(|_| graph.updates_drawing) {
+            std::fs::write(drawing, drawn(manager))?;
+        }
+        let Some(file) = &graph.status_file else {
+            return Ok(());
+        };
         let next = (!is_last).then_some(STATUS_INTERVAL);
         let text = status_file::text(&self.file, manager, active, next);
         let draft = format!("{file}.tmp");
@@ -207,6 +213,7 @@ impl Reports {
             "duration": now.duration_since(self.began).as_secs_f64(),
             "exitcode": code,
             "dagman_id": self.id.to_string(),
+            "rescue_dag_number": self.rescue_read,
             "jobs": jobs[0],
             "jobs_succeeded": jobs[1],
             "jobs_failed": jobs[2],
@@ -229,11 +236,26 @@ impl Reports {
 }
 
 /// The graph for `dot`.
-fn drawn(graph: &Graph) -> String {
+fn drawn(manager: &Manager) -> String {
+    let graph = &manager.graph;
     let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\\\""));
     let mut text = "digraph DAG {\n".to_owned();
+    for (node, progress) in graph.nodes.iter().zip(manager.progress()) {
+        let (state, style) = match progress.stage {
+            Stage::Waits | Stage::Ready | Stage::Submittable => ("I", ""),
+            Stage::Pre => ("Pre", " style=dotted"),
+            Stage::Jobs => ("R", " peripheries=2"),
+            Stage::Postable | Stage::Post => ("Post", " style=dotted"),
+            Stage::Done => ("Done", " style=bold"),
+            Stage::Failed | Stage::Futile => ("E", ""),
+        };
+        let (name, label) = (
+            quoted(&node.name),
+            quoted(&format!("{} ({state})", node.name)),
+        );
+        let _infallible = writeln!(text, "    {name} [shape=ellipse label={label}{style}];");
+    }
     for node in &graph.nodes {
-        let _infallible = writeln!(text, "    {};", quoted(&node.name));
         for child in node.children.iter().filter_map(|at| graph.nodes.get(*at)) {
             let _infallible = writeln!(
                 text,

@@ -15,7 +15,10 @@ pub(super) struct Facts {
     pub(super) retries: u32,
     pub(super) value: i32,
     pub(super) pre: i32,
-    pub(super) cluster: u32,
+    /// `None` if it has submitted no jobs.
+    pub(super) cluster: Option<u32>,
+    /// In a PRE script the macros about jobs are not replaced.
+    pub(super) is_pre: bool,
     pub(super) parents: Vec<String>,
     pub(super) status: u32,
     pub(super) failed: usize,
@@ -55,8 +58,12 @@ fn value(word: &str, facts: &Facts) -> Option<String> {
             "DONE_COUNT" => facts.done.to_string(),
             "FAILED_COUNT" => facts.failed.to_string(),
             "FUTILE_COUNT" => facts.futile.to_string(),
-            "CLUSTERID" => cluster.to_string(),
-            "JOBID" => format!("{cluster}.{}", outcome.n_jobs.saturating_sub(1)),
+            _ if facts.is_pre => return None,
+            "CLUSTERID" => cluster.map_or(-1, i64::from).to_string(),
+            "JOBID" => match cluster {
+                Some(cluster) => format!("{cluster}.{}", outcome.n_jobs.saturating_sub(1)),
+                None => "-1.-1".to_owned(),
+            },
             "JOB_COUNT" => outcome.n_jobs.to_string(),
             "JOB_ABORT_COUNT" => outcome.n_aborted.to_string(),
             "EXIT_CODES" => codes(|(code, _)| code.to_string()),
@@ -135,7 +142,7 @@ mod tests {
     async fn a_script_is_told_about_its_node() {
         let facts = Facts {
             name: "a".to_owned(),
-            cluster: 7,
+            cluster: Some(7),
             value: 3,
             parents: vec!["x".to_owned(), "y".to_owned()],
             ..Facts::default()

@@ -21,6 +21,8 @@ pub(super) struct Start {
     pub(super) clusters: BTreeMap<usize, u32>,
     /// Nodes whose cluster may have reached the queue.
     pub(super) under_way: Vec<(usize, Submitted)>,
+    /// The number of the rescue file that it starts from; 0: none.
+    pub(super) rescue_read: u32,
 }
 
 /// Plays the journal of an interrupted run.
@@ -34,7 +36,7 @@ pub(super) fn replayed(args: &Args, entries: Vec<Entry>) -> anyhow::Result<Start
         }),
         ..args.clone()
     };
-    let (mut manager, _) = prepared(args, !entries.is_empty())?;
+    let (mut manager, rescue_read) = prepared(args, !entries.is_empty())?;
     let names: BTreeMap<String, usize> = manager
         .graph
         .nodes
@@ -81,10 +83,12 @@ pub(super) fn replayed(args: &Args, entries: Vec<Entry>) -> anyhow::Result<Start
         orders,
         clusters,
         under_way,
+        rescue_read,
     })
 }
 
-fn prepared(args: &Args, has_journal: bool) -> anyhow::Result<(Manager, Vec<Order>)> {
+/// The DAG before its journal, and the number of the rescue file that was applied.
+fn prepared(args: &Args, has_journal: bool) -> anyhow::Result<(Manager, u32)> {
     let file = args.file.to_string_lossy().into_owned();
     let read_file = |path: &Path| {
         let bytes = std::fs::read(path)?;
@@ -114,6 +118,13 @@ fn prepared(args: &Args, has_journal: bool) -> anyhow::Result<(Manager, Vec<Orde
         post: SCRIPTS_MAX,
         ..Limits::default()
     };
+    for (name, value) in std::env::vars_os() {
+        let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+        if let Some(setting) = name.strip_prefix("_CONDOR_DAGMAN_") {
+            config::apply(&mut set, &format!("DAGMAN_{setting} = {value}"))
+                .map_err(|problem| Failure::Usage(format!("the variable {name}, {problem}")))?;
+        }
+    }
     if let Some(name) = args.settings.as_ref().or(graph.config.as_ref()) {
         let text = read_file(Path::new(name))
             .map_err(|error| Failure::Usage(format!("cannot read the settings {name}: {error}")))?;
@@ -131,8 +142,9 @@ fn prepared(args: &Args, has_journal: bool) -> anyhow::Result<(Manager, Vec<Orde
         pre: args.max_pre.unwrap_or(set.pre),
         post: args.max_post.unwrap_or(set.post),
         always_post: args.always_run_post || (set.always_post && !args.dont_always_run_post),
+        ..set
     };
-    Ok(Manager::new(graph, limits))
+    Ok((Manager::new(graph, limits).0, number.unwrap_or(0)))
 }
 
 /// Checks a graph without running it.

@@ -45,8 +45,7 @@ impl Outcome {
         if job.state == "removed" {
             self.n_aborted += 1;
         } else {
-            let code = job.exit_signal.map_or(job.exit_code(), |signal| -signal);
-            *self.codes.entry(code).or_default() += 1;
+            *self.codes.entry(worth(job)).or_default() += 1;
         }
     }
 }
@@ -258,12 +257,12 @@ impl Driver<'_> {
     }
 }
 
-/// What a job is worth to its node: 0 is good.
+/// What a job is worth to its node: 0 is good. As in DAGMan, `success_exit_code` does not change that.
 fn worth(job: &JobView) -> i32 {
-    match (job.success, job.exit_signal, job.exit_code) {
-        (Some(true), ..) => 0,
-        _ if job.state == "removed" => REMOVED,
-        (_, Some(signal), _) => -signal,
-        (_, None, code) => code.filter(|code| *code != 0).unwrap_or(1),
+    if job.state == "removed" {
+        REMOVED
+    } else {
+        let code = job.exit_code.unwrap_or_else(|| i32::from(!job.success()));
+        job.exit_signal.map_or(code, |signal| -signal)
     }
 }

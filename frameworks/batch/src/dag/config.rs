@@ -32,6 +32,10 @@ pub fn apply(limits: &mut Limits, text: &str) -> Result<Vec<String>, String> {
             "DAGMAN_ALWAYS_RUN_POST" => {
                 limits.always_post = boolean(value).map_err(|_| wrong("needs true or false"))?
             }
+            "DAGMAN_DEFAULT_APPEND_VARS" => {
+                limits.appends_variables =
+                    boolean(value).map_err(|_| wrong("needs true or false"))?
+            }
             other => others.push(other.to_owned()),
         }
     }

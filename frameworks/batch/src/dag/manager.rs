@@ -26,6 +26,8 @@ pub struct Limits {
     pub idle: usize,
     /// The script behind jobs runs also when the one before them failed.
     pub always_post: bool,
+    /// `VARS` override the submit description by default; applied by the driver.
+    pub appends_variables: bool,
 }
 
 /// What has happened.

@@ -44,8 +44,8 @@ pub struct Variable {
     pub name: String,
     /// Its value.
     pub value: String,
-    /// It counts more than what the description says.
-    pub last: bool,
+    /// Whether it overrides the description; `None`: as `DAGMAN_DEFAULT_APPEND_VARS` says.
+    pub last: Option<bool>,
 }
 
 /// What a node is to its graph. Only those of the first kind have parents and children.
@@ -111,10 +111,12 @@ pub struct Graph {
     pub last: Option<usize>,
     /// How many nodes of a category run at a time.
     pub categories: BTreeMap<String, usize>,
-    /// Attributes of all jobs.
+    /// Attributes of the job that runs it.
     pub attributes: Vec<Variable>,
     /// Where a drawing of it goes (`DOT`).
     pub drawing: Option<String>,
+    /// Whether the drawing follows the progress (`DOT … UPDATE`).
+    pub updates_drawing: bool,
     /// Where its state is told (`NODE_STATUS_FILE`).
     pub status_file: Option<String>,
     /// Where each event is told (`JOBSTATE_LOG`).

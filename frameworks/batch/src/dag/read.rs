@@ -44,6 +44,8 @@ struct Reader<'a> {
     names: BTreeMap<String, usize>,
     splices: BTreeMap<String, Splice>,
     descriptions: BTreeMap<String, String>,
+    /// The nodes on each numbered pin, by the prefix of their splice and `PIN_IN` or `PIN_OUT`.
+    pins: BTreeMap<(String, String), BTreeMap<i32, Vec<usize>>>,
 }
 
 /// Where a line stands, and how its names begin.
@@ -59,6 +61,16 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
+    /// A category belongs to its splice, unless its name starts with `+`.
+    fn category(&self, name: &str) -> String {
+        let prefix = if name.starts_with('+') {
+            ""
+        } else {
+            self.prefix
+        };
+        format!("{prefix}{name}")
+    }
+
     fn wrong(&self, problem: impl Into<String>) -> ReadError {
         ReadError {
             file: self.file.to_owned(),
@@ -88,6 +100,7 @@ pub fn read_all(file: &str, others: &[String], files: Files<'_>) -> Result<Graph
         names: BTreeMap::new(),
         splices: BTreeMap::new(),
         descriptions: BTreeMap::new(),
+        pins: BTreeMap::new(),
     };
     let place = Place {
         file,
@@ -104,9 +117,6 @@ pub fn read_all(file: &str, others: &[String], files: Files<'_>) -> Result<Graph
             prefix: &prefix.unwrap_or_default(),
             ..place
         })?;
-    }
-    if reader.graph.nodes.is_empty() {
-        return Err(place.wrong("there is no node; write `JOB name file.sub`"));
     }
     for node in &mut reader.graph.nodes {
         for edges in [&mut node.parents, &mut node.children] {
@@ -211,7 +221,7 @@ impl Reader<'_> {
                 "SUBDAG" => self.subdag(&place, rest)?,
                 "SPLICE" => self.splice(&place, rest)?,
                 "INCLUDE" => self.file(&Place {
-                    file: rest,
+                    file: &joined(place.dir, path(rest).0),
                     line: 0,
                     depth: place.depth + 1,
                     ..place
@@ -233,7 +243,7 @@ impl Reader<'_> {
         part: Part,
     ) -> Result<(), ReadError> {
         let (name, rest) = cut(rest);
-        let (file, rest) = cut(rest);
+        let (file, rest) = path(rest);
         if name.is_empty() || file.is_empty() {
             return Err(place.wrong("a node needs a name and a submit file: `JOB name file.sub`"));
         }
@@ -259,7 +269,7 @@ impl Reader<'_> {
     fn subdag(&mut self, place: &Place<'_>, rest: &str) -> Result<(), ReadError> {
         let (kind, rest) = cut(rest);
         let (name, rest) = cut(rest);
-        let (file, rest) = cut(rest);
+        let (file, rest) = path(rest);
         if !kind.eq_ignore_ascii_case("EXTERNAL") || file.is_empty() {
             return Err(place.wrong("write `SUBDAG EXTERNAL name file.dag`"));
         }
@@ -275,10 +285,16 @@ impl Reader<'_> {
         options: &str,
     ) -> Result<usize, ReadError> {
         let (mut dir, mut noop, mut done) = (place.dir.to_owned(), false, false);
-        let mut words = options.split_whitespace();
-        while let Some(word) = words.next() {
+        let mut options = options;
+        while let (word, rest) = cut(options)
+            && !word.is_empty()
+        {
+            options = rest;
             match word.to_ascii_uppercase().as_str() {
-                "DIR" => dir = joined(&dir, words.next().unwrap_or_default()),
+                "DIR" => {
+                    let (name, rest) = path(rest);
+                    (dir, options) = (joined(&dir, name), rest);
+                }
                 "NOOP" => noop = true,
                 "DONE" => done = true,
                 "{" => {}
@@ -361,7 +377,18 @@ impl Reader<'_> {
     fn named(&self, place: &Place<'_>, name: &str, first: bool) -> Result<Vec<usize>, ReadError> {
         if name.eq_ignore_ascii_case("ALL_NODES") {
             let all = self.graph.nodes.iter().enumerate();
-            let own = all.filter(|(_, node)| node.name.starts_with(place.prefix));
+            // Not the nodes of this file's splices.
+            let own = all.filter(|(_, node)| {
+                let name = node.name.strip_prefix(place.prefix);
+                name.is_some_and(|name| {
+                    let splice = name.split_once('+').map(|(splice, _)| splice);
+                    splice.is_none_or(|splice| {
+                        !self
+                            .splices
+                            .contains_key(&format!("{}{splice}", place.prefix))
+                    })
+                })
+            });
             return Ok(own
                 .map(|(at, _)| at)
                 .filter(|at| self.graph.nodes[*at].part == Part::Job)
@@ -387,7 +414,9 @@ impl Reader<'_> {
             "MAXJOBS" => {
                 let most = number(place, behind)?;
                 let most = usize::try_from(most).unwrap_or(0);
-                self.graph.categories.insert(name.to_owned(), most.max(1));
+                self.graph
+                    .categories
+                    .insert(place.category(name), most.max(1));
                 return Ok(());
             }
             "SET_JOB_ATTR" => {
@@ -395,11 +424,24 @@ impl Reader<'_> {
                 self.graph.attributes.push(Variable {
                     name: format!("+{}", name.trim()),
                     value: value.trim().to_owned(),
-                    last: false,
+                    last: None,
                 });
                 return Ok(());
             }
-            "DOT" => self.graph.drawing = Some(name.to_owned()),
+            "DOT" => {
+                self.graph.drawing = Some(name.to_owned());
+                for option in behind.to_ascii_uppercase().split_whitespace() {
+                    match option {
+                        "UPDATE" => self.graph.updates_drawing = true,
+                        "DONT-OVERWRITE" | "INCLUDE" => {
+                            let warning =
+                                format!("line {}: `DOT {option}` has no effect", place.line);
+                            self.graph.warnings.push(warning);
+                        }
+                        _ => {}
+                    }
+                }
+            }
             "NODE_STATUS_FILE" => self.graph.status_file = Some(name.to_owned()),
             "REJECT" => {
                 let problem = "the file says REJECT: it was written to be looked at, not to be run";
@@ -420,11 +462,13 @@ impl Reader<'_> {
             "ENV" => {
                 return Err(place.wrong("write `ENV GET NAME` or `ENV SET NAME=value;OTHER=value`"));
             }
-            "CONNECT" | "PIN_IN" | "PIN_OUT" => {
-                let line = place.line;
-                let warning = format!("line {line}: `{word}` has no effect");
-                self.graph.warnings.push(warning);
+            "PIN_IN" | "PIN_OUT" => {
+                let nodes = self.named(place, name, word == "PIN_IN")?;
+                let pins = self.pins.entry((place.prefix.to_owned(), word.to_owned()));
+                let pin = pins.or_default().entry(number(place, behind)?);
+                pin.or_default().extend(nodes);
             }
+            "CONNECT" => return self.connect(place, name, behind),
             "RETRY" | "PRE_SKIP" | "PRIORITY" | "VARS" | "CATEGORY" | "ABORT-DAG-ON" | "DONE"
             | "SAVE_POINT_FILE" => {
                 for at in self.named(place, name, true)? {
@@ -460,10 +504,41 @@ impl Reader<'_> {
             Ok(found?.concat())
         };
         let (parents, children) = (all(parents, false)?, all(children, true)?);
+        self.link(place, &parents, &children)
+    }
+
+    /// Makes the nodes on each output pin of one splice parents of those on the other's input pin.
+    fn connect(&mut self, place: &Place<'_>, from: &str, to: &str) -> Result<(), ReadError> {
+        let pins = |splice: &str, word: &str| {
+            let key = (format!("{}{splice}+", place.prefix), word.to_owned());
+            let missing = || {
+                place.wrong(format!(
+                    "there is no splice {:?} with a {word}",
+                    shorten(splice)
+                ))
+            };
+            self.pins.get(&key).cloned().ok_or_else(missing)
+        };
+        let (outputs, inputs) = (pins(from, "PIN_OUT")?, pins(to, "PIN_IN")?);
+        if !outputs.keys().eq(inputs.keys()) {
+            return Err(place.wrong(format!(
+                "the PIN_OUT numbers of {from} differ from the PIN_IN numbers of {to}"
+            )));
+        }
+        let mut pairs = outputs.values().zip(inputs.values());
+        pairs.try_for_each(|(parents, children)| self.link(place, parents, children))
+    }
+
+    fn link(
+        &mut self,
+        place: &Place<'_>,
+        parents: &[usize],
+        children: &[usize],
+    ) -> Result<(), ReadError> {
         let nodes = &mut self.graph.nodes;
         if parents
             .iter()
-            .chain(&children)
+            .chain(children)
             .any(|at| nodes[*at].part != Part::Job)
         {
             return Err(place
@@ -477,10 +552,10 @@ impl Reader<'_> {
         }
         parents
             .iter()
-            .for_each(|at| nodes[*at].children.extend(&children));
+            .for_each(|at| nodes[*at].children.extend(children));
         children
             .iter()
-            .for_each(|at| nodes[*at].parents.extend(&parents));
+            .for_each(|at| nodes[*at].parents.extend(parents));
         Ok(())
     }
 
@@ -547,6 +622,15 @@ fn cut(text: &str) -> (&str, &str) {
     (word, rest.trim_start())
 }
 
+/// As [`cut`], but the word may be in double quotes.
+fn path(text: &str) -> (&str, &str) {
+    let quoted = text
+        .trim()
+        .strip_prefix('"')
+        .and_then(|rest| rest.split_once('"'));
+    quoted.map_or_else(|| cut(text), |(word, rest)| (word, rest.trim_start()))
+}
+
 fn joined(dir: &str, name: &str) -> String {
     if name.is_empty() {
         return dir.to_owned();
@@ -573,7 +657,7 @@ fn set(place: &Place<'_>, node: &mut Node, word: &str, rest: &str) -> Result<(),
         }
         "PRE_SKIP" => node.pre_skip = Some(number(place, first)?),
         "PRIORITY" => node.priority = number(place, first)?,
-        "CATEGORY" => node.category = Some(first.to_owned()),
+        "CATEGORY" => node.category = Some(place.category(first)),
         "DONE" => node.done = true,
         "SAVE_POINT_FILE" => {
             let graph = place.file.rsplit('/').next().unwrap_or_default();
@@ -594,9 +678,9 @@ fn set(place: &Place<'_>, node: &mut Node, word: &str, rest: &str) -> Result<(),
         }
         _ => {
             let (rest, last) = match first.to_ascii_uppercase().as_str() {
-                "PREPEND" => (behind, false),
-                "APPEND" => (behind, true),
-                _ => (rest, false),
+                "PREPEND" => (behind, Some(false)),
+                "APPEND" => (behind, Some(true)),
+                _ => (rest, None),
             };
             let wrong = || {
                 let problem = format!(
@@ -643,4 +727,48 @@ fn variables(text: &str) -> Option<Vec<(String, String)>> {
         rest = chars.as_str().trim_start();
     }
     (!all.is_empty()).then_some(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn graph(files: &[(&str, &str)]) -> Result<Graph, ReadError> {
+        read("x.dag", &|path| {
+            let file = files.iter().find(|(name, _)| Path::new(name) == path);
+            Ok(file.ok_or(std::io::ErrorKind::NotFound)?.1.to_owned())
+        })
+    }
+
+    #[test]
+    fn a_splice_keeps_its_directory_categories_and_variables() {
+        let top =
+            "JOB a \"a b.sub\" DIR \"c d\" NOOP\nSPLICE s y.dag DIR sub\nVARS ALL_NODES x=\"1\"\n";
+        let inner = "JOB b x\nJOB c x\nCATEGORY b own\nCATEGORY c +shared\n";
+        let files = [
+            ("x.dag", top),
+            ("sub/y.dag", "INCLUDE z.dag"),
+            ("sub/z.dag", inner),
+        ];
+        let nodes = graph(&files).unwrap().nodes;
+        assert_eq!(
+            nodes[0].description,
+            Description::File("a b.sub".to_owned())
+        );
+        assert_eq!((nodes[0].dir.as_str(), nodes[0].noop), ("c d", true));
+        let found = nodes
+            .iter()
+            .map(|node| (node.variables.len(), node.category.as_deref()));
+        assert!(found.eq([(1, None), (0, Some("s+own")), (0, Some("+shared"))]));
+    }
+
+    #[test]
+    fn connect_links_pins_with_the_same_number() {
+        let top = ("x.dag", "SPLICE l l.dag\nSPLICE r r.dag\nCONNECT l r\n");
+        let left = ("l.dag", "JOB a x\nJOB b x\nPIN_OUT a 1\nPIN_OUT b 2\n");
+        let right = ("r.dag", "JOB c x\nJOB d x\nPIN_IN c 2\nPIN_IN d 1\n");
+        let nodes = graph(&[top, left, right]).unwrap().nodes;
+        assert_eq!((&nodes[2].parents, &nodes[3].parents), (&vec![1], &vec![0]));
+        assert!(graph(&[top, left, ("r.dag", "JOB c x\nPIN_IN c 1\n")]).is_err());
+    }
 }
