@@ -249,6 +249,9 @@ impl Config {
     /// The attribute that tells how tasks are isolated.
     pub const ISOLATION_ATTRIBUTE: &'static str = "isolation";
 
+    /// The attribute that describes the host's processor, distribution and software.
+    pub const PLATFORM_ATTRIBUTE: &'static str = "allot.platform";
+
     /// Reads a bound of logs, such as `10MB` (1024-fold steps, as in Mesos).
     ///
     /// # Errors

@@ -10,6 +10,7 @@
 //! - `executors`: connections of custom executors; `executor_grpc`: how they come over gRPC.
 //! - `guard`: who may use the port. `http`: the port, with `files`, `follow`, `usage` and `mesos`, the APIs that Mesos' clients know.
 //! - `store`: the work folder. `checkpoint`: what is written down there. `detect`: the machine.
+//! - `platform`: the attribute that describes the host.
 
 mod attach;
 mod checkpoint;
@@ -29,6 +30,7 @@ mod images;
 mod master;
 mod mesos;
 mod nested;
+mod platform;
 mod probe;
 mod query;
 mod sampler;
@@ -360,6 +362,12 @@ fn settings(
     let isolation = Isolator::summary(&containerizer.isolation.iter().copied().collect());
     let mut attributes = config.attributes.clone();
     attributes.push_text(Config::ISOLATION_ATTRIBUTE, &isolation);
+    let environment = detect::environment();
+    if !attributes.has(Config::PLATFORM_ATTRIBUTE) {
+        let path = environment.iter().find(|(name, _)| name == "PATH");
+        let platform = platform::describe(path.map_or("", |(_, path)| path));
+        attributes.push_text(Config::PLATFORM_ATTRIBUTE, &platform);
+    }
     Settings {
         hostname,
         address: (host, address.port()),
@@ -375,7 +383,7 @@ fn settings(
         gc_delay: config.gc_delay,
         gc_headroom_permille: permille(config.gc_disk_headroom),
         work_dir: work_dir.to_string_lossy().into_owned(),
-        environment: detect::environment(),
+        environment,
         tasks_outlive_agent: config.tasks_outlive_agent,
         log_bound: LogBound {
             size_max: config.log_size_max,

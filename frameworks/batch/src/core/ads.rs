@@ -3,10 +3,12 @@
 //! HTCondor's names and its old text form, one `Attribute = expression` a line; for programs that
 //! read `$_CONDOR_JOB_AD` and `$_CONDOR_MACHINE_AD`.
 
+use allotment_classads::{Expression, Value};
 use allotment_framework_sdk::Offer;
 use allotment_proto::allot::JobSpec;
-use allotment_types::{AttributeValue, Timestamp};
+use allotment_types::Timestamp;
 
+use super::autoclusters::{attributes, platform};
 use super::job::{Cluster, JobKey, Size};
 use super::kept::Access;
 
@@ -143,17 +145,15 @@ pub(super) fn of_machine(offer: &Offer, size: Size) -> String {
     ad.number("SlotID", 1);
     ad.text("State", "Claimed");
     ad.text("Activity", "Busy");
-    ad.text("OpSys", "LINUX");
     asked(&mut ad, size, ["Cpus", "Memory", "Disk"]);
-    for attribute in &offer.attributes {
-        let proper = |c: char| c.is_ascii_alphanumeric() || c == '_';
-        if !attribute.name.chars().all(proper) {
-            continue;
-        }
-        match &attribute.value {
-            AttributeValue::Text(text) => ad.text(&attribute.name, text),
-            AttributeValue::Scalar(number) => ad.raw(&attribute.name, &number.to_string()),
-            AttributeValue::Ranges(_) | AttributeValue::Set(_) => {}
+    let mut reported = allotment_classads::Ad::default();
+    platform::describe(&mut reported, &offer.hostname, attributes(offer));
+    let proper = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    for (name, value) in reported.iter().filter(|(name, _)| name.chars().all(proper)) {
+        match value {
+            Expression::Literal(Value::Text(text)) => ad.text(name, text),
+            Expression::Literal(Value::Real(number)) => ad.raw(name, &number.to_string()),
+            other => ad.raw(name, &other.to_string()),
         }
     }
     ad.0

@@ -4,6 +4,8 @@
 //! stand in one line, and a machine is looked at once for all of them. What they have in common is an ad
 //! with the attributes that the expressions name, and no others: jobs may differ in all else.
 
+pub(super) mod platform;
+
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -173,9 +175,6 @@ pub fn machine(
     put("MyType", Value::Text("Machine".into()));
     put("Machine", Value::Text(hostname.into()));
     put("Name", Value::Text(format!("slot1@{hostname}").into()));
-    put("OpSys", Value::Text("LINUX".into()));
-    let arch = std::env::consts::ARCH.to_ascii_uppercase();
-    put("Arch", Value::Text(arch.into()));
     for name in [
         "HasFileTransfer",
         "HasJobTransferPlugins",
@@ -196,17 +195,20 @@ pub fn machine(
     put("TotalMemory", number(total.mem().whole()));
     put("TotalGPUs", number(total.scalar(&Name::GPUS).whole()));
     put("GPUs", number(has.scalar(&Name::GPUS).whole()));
-    for (name, value) in attributes {
-        if let ("isolation", Value::Text(isolators)) = (name.as_str(), &value) {
-            let runs_images = isolators.contains("filesystem/linux")
-                || isolators.split(',').any(|one| one.trim() == "namespaces");
-            for name in ["HasDocker", "HasContainer", "HasDockerURL"] {
-                put(name, Value::Bool(runs_images));
-            }
-        }
-        put(&name, value);
-    }
+    platform::describe(&mut ad, hostname, attributes);
     ad
+}
+
+/// The numbers and texts among the attributes of an offer.
+pub(super) fn attributes(offer: &Offer) -> impl Iterator<Item = (String, Value)> {
+    offer.attributes.iter().filter_map(|attribute| {
+        let value = match &attribute.value {
+            AttributeValue::Text(text) => word(text),
+            AttributeValue::Scalar(number) => scalar(&number.to_string()),
+            AttributeValue::Ranges(_) | AttributeValue::Set(_) => return None,
+        };
+        Some((attribute.name.to_string(), value))
+    })
 }
 
 /// One offer, as jobs look at it.
@@ -247,21 +249,13 @@ impl<'a> Looked<'a> {
 
     pub(super) fn ad(&self) -> &Ad {
         self.ad.get_or_init(|| {
-            let attributes = self.offer.attributes.iter().filter_map(|attribute| {
-                let value = match &attribute.value {
-                    AttributeValue::Text(text) => word(text),
-                    AttributeValue::Scalar(number) => scalar(&number.to_string()),
-                    AttributeValue::Ranges(_) | AttributeValue::Set(_) => return None,
-                };
-                Some((attribute.name.to_string(), value))
-            });
             let name = (&*self.offer.hostname, self.is_near);
             let has = if self.is_earmarked {
                 &self.total
             } else {
                 &self.offer.resources
             };
-            machine(name, (has, &self.total), attributes)
+            machine(name, (has, &self.total), attributes(self.offer))
         })
     }
 

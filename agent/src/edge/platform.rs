@@ -1,0 +1,172 @@
+//! The value of the attribute [`Config::PLATFORM_ATTRIBUTE`](crate::Config::PLATFORM_ATTRIBUTE): the
+//! host's processor, distribution and software as `key=value` pairs between commas.
+//!
+//! It is one attribute because every offer repeats it. Detection reads a few files and starts no
+//! program.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use allotment_images::squashfs::UNSQUASHFS;
+
+/// The flags that levels 2, 3 and 4 of the x86-64 psABI add, by their names in `/proc/cpuinfo`.
+const LEVELS: [&str; 3] = [
+    "cx16 lahf_lm popcnt sse4_1 sse4_2 ssse3",
+    "abm avx avx2 bmi1 bmi2 f16c fma movbe xsave",
+    "avx512bw avx512cd avx512dq avx512f avx512vl",
+];
+
+/// The flags that HTCondor advertises.
+const FLAGS: &str = "ssse3 sse4_1 sse4_2 avx avx2 avx512f avx512dq avx512_vnni";
+
+const VALUE_CHARS_MAX: usize = 80;
+
+/// Describes this host, whose tasks get the search path `path`.
+pub(super) fn describe(path: &str) -> String {
+    let arch = std::env::consts::ARCH;
+    let mut facts = vec![("arch", arch.to_owned())];
+    facts.extend(distribution(Path::new("/")).map(|name| ("os", name)));
+    if arch == "x86_64" {
+        facts.extend(cpu_flags().iter().flat_map(|flags| processor(flags)));
+    }
+    facts.extend(find(path, "java").iter().flat_map(|program| java(program)));
+    let has_sif = find(path, UNSQUASHFS).is_some();
+    facts.push(("images", if has_sif { "dir sif" } else { "dir" }.to_owned()));
+    let pairs = facts.iter().map(|(key, value)| {
+        let value = value.chars().filter(|c| *c != ',' && !c.is_control());
+        format!("{key}={}", String::from_iter(value.take(VALUE_CHARS_MAX)))
+    });
+    pairs.collect::<Vec<_>>().join(",")
+}
+
+/// The name and version of the distribution below `root`.
+fn distribution(root: &Path) -> Option<String> {
+    let read = |file: &&str| fs::read_to_string(root.join(file)).ok();
+    // Only these have the minor version on CentOS 7.
+    if let Some(text) = ["etc/redhat-release", "etc/system-release"]
+        .iter()
+        .find_map(read)
+    {
+        return Some(text.lines().next()?.trim().to_owned());
+    }
+    let text = ["etc/os-release", "usr/lib/os-release"]
+        .iter()
+        .find_map(read)?;
+    let name = variable(&text, "PRETTY_NAME")?;
+    let codename = variable(&text, "VERSION_CODENAME").unwrap_or_default();
+    Some(name.trim_end_matches(&format!(" ({codename})")).to_owned())
+}
+
+/// The value of `NAME="value"` in a file of such lines.
+fn variable<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let mut pairs = text.lines().filter_map(|line| line.split_once('='));
+    let (_, value) = pairs.find(|(key, _)| *key == name)?;
+    Some(value.trim().trim_matches(['"', '\'']))
+}
+
+/// The flags of the first processor. Reading the whole file is slow on large machines.
+fn cpu_flags() -> Option<String> {
+    let lines = BufReader::new(File::open("/proc/cpuinfo").ok()?).lines();
+    let line = lines
+        .map_while(Result::ok)
+        .find(|line| line.starts_with("flags"))?;
+    Some(line.split_once(':')?.1.to_owned())
+}
+
+fn processor(flags: &str) -> [(&'static str, String); 2] {
+    let flags: BTreeSet<&str> = flags.split_whitespace().collect();
+    let has_all = |level: &&&str| level.split(' ').all(|flag| flags.contains(flag));
+    let level = 1 + LEVELS.iter().take_while(has_all).count();
+    let listed: Vec<&str> = FLAGS
+        .split(' ')
+        .filter(|flag| flags.contains(flag))
+        .collect();
+    [("level", level.to_string()), ("flags", listed.join(" "))]
+}
+
+/// The version and vendor from the runtime's `release` file. Without one, the version is empty.
+fn java(program: &Path) -> Vec<(&'static str, String)> {
+    let program = fs::canonicalize(program).unwrap_or_default();
+    // `HOME/bin/java`, or `HOME/jre/bin/java` up to Java 8.
+    let mut homes = program.ancestors().skip(2).take(2);
+    let release = homes.find_map(|home| fs::read_to_string(home.join("release")).ok());
+    let release = release.unwrap_or_default();
+    let version = variable(&release, "JAVA_VERSION").unwrap_or_default();
+    let mut facts = vec![("java", version.to_owned())];
+    facts.extend(variable(&release, "IMPLEMENTOR").map(|name| ("jvm", name.to_owned())));
+    facts
+}
+
+fn find(path: &str, program: &str) -> Option<PathBuf> {
+    let mut files = path
+        .split(':')
+        .map(|directory| Path::new(directory).join(program));
+    files.find(|file| {
+        let found = fs::metadata(file);
+        found.is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tree(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let root = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(&path, text).unwrap();
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        root
+    }
+
+    #[test]
+    fn the_distribution_is_named_with_its_version() {
+        let name = |files: &[(&str, &str)]| distribution(tree(files).path());
+        let debian = "PRETTY_NAME=\"Debian GNU/Linux 12 (bookworm)\"\nVERSION_CODENAME=bookworm\n";
+        assert_eq!(
+            name(&[("etc/os-release", debian)]).unwrap(),
+            "Debian GNU/Linux 12"
+        );
+        let centos = [
+            ("etc/os-release", "PRETTY_NAME=\"CentOS Linux 7 (Core)\"\n"),
+            (
+                "etc/redhat-release",
+                "CentOS Linux release 7.9.2009 (Core)\n",
+            ),
+        ];
+        assert_eq!(
+            name(&centos).unwrap(),
+            "CentOS Linux release 7.9.2009 (Core)"
+        );
+        assert_eq!(name(&[]), None);
+    }
+
+    #[test]
+    fn a_level_needs_all_flags_of_the_levels_below() {
+        let [v2, v3, v4] = LEVELS;
+        assert_eq!(processor("fpu sse2")[0].1, "1");
+        assert_eq!(processor(&format!("{v2} {v4}"))[0].1, "2");
+        let [(_, level), (_, flags)] = processor(&format!("{v2} {v3}"));
+        assert_eq!((&*level, &*flags), ("3", "ssse3 sse4_1 sse4_2 avx avx2"));
+    }
+
+    #[test]
+    fn software_is_found_on_the_path_without_running_it() {
+        let release = "IMPLEMENTOR=\"Red Hat, Inc.\"\nJAVA_VERSION=\"1.8.0_412\"\n";
+        let root = tree(&[
+            ("jre/bin/java", ""),
+            ("release", release),
+            ("a/b/c/java", ""),
+        ]);
+        let with = |directory| describe(root.path().join(directory).to_str().unwrap());
+        assert!(with("jre/bin").ends_with(",java=1.8.0_412,jvm=Red Hat Inc.,images=dir"));
+        assert!(with("a/b/c").ends_with(",java=,images=dir"));
+        assert!(!with("none").contains("java"));
+    }
+}

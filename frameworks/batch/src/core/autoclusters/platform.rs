@@ -1,0 +1,212 @@
+//! HTCondor's machine attributes, derived from the attributes of an agent.
+
+use allotment_classads::{Ad, Expression, Value};
+
+/// The agent's description of its host: `key=value` pairs between commas.
+const PLATFORM: &str = "allot.platform";
+
+/// A part of a distribution's lower-case name, and its `OpSysName`. The first match counts.
+const DISTRIBUTIONS: [(&str, &str); 11] = [
+    ("red hat", "RedHat"),
+    ("fedora", "Fedora"),
+    ("ubuntu", "Ubuntu"),
+    ("debian", "Debian"),
+    ("scientific", "SL"),
+    ("centos", "CentOS"),
+    ("rocky", "Rocky"),
+    ("almalinux", "AlmaLinux"),
+    ("amazon linux", "AmazonLinux"),
+    ("opensuse", "openSUSE"),
+    ("suse", "SUSE"),
+];
+
+/// Adds what an agent detected, and then the operator's attributes, which override it.
+pub(in crate::core) fn describe(
+    ad: &mut Ad,
+    hostname: &str,
+    attributes: impl IntoIterator<Item = (String, Value)>,
+) {
+    let attributes: Vec<(String, Value)> = attributes.into_iter().collect();
+    let reported = |wanted: &str| {
+        attributes.iter().find_map(|(name, value)| match value {
+            Value::Text(text) if name == wanted => Some(&**text),
+            _ => None,
+        })
+    };
+    set_text(ad, "OpSys", "LINUX");
+    // Older agents do not report theirs.
+    set_text(ad, "Arch", arch(std::env::consts::ARCH));
+    set_text(ad, "FileSystemDomain", hostname);
+    let runs_images = reported("isolation").map(|isolators| {
+        isolators.contains("filesystem/linux")
+            || isolators.split(',').any(|one| one.trim() == "namespaces")
+    });
+    if let Some(runs_images) = runs_images {
+        for name in ["HasDocker", "HasContainer", "HasDockerURL"] {
+            set(ad, name, Value::Bool(runs_images));
+        }
+    }
+    let facts = reported(PLATFORM).unwrap_or_default().split(',');
+    for (key, value) in facts.filter_map(|fact| fact.split_once('=')) {
+        add_fact(ad, key, value, runs_images == Some(true));
+    }
+    for (name, value) in attributes.into_iter().filter(|(name, _)| name != PLATFORM) {
+        set(ad, &name, value);
+    }
+}
+
+fn add_fact(ad: &mut Ad, key: &str, value: &str, runs_images: bool) {
+    match key {
+        "arch" => set_text(ad, "Arch", arch(value)),
+        "os" => add_distribution(ad, value),
+        "level" => set_text(ad, "Microarch", &format!("x86_64-v{value}")),
+        "flags" => {
+            for flag in value.split_whitespace() {
+                set(ad, &format!("has_{flag}"), Value::Bool(true));
+            }
+        }
+        "java" => add_java(ad, value),
+        "jvm" => set_text(ad, "JavaVendor", value),
+        "images" => {
+            for (name, kind) in [
+                ("HasSingularity", "dir"),
+                ("HasSandboxImage", "dir"),
+                ("HasSIF", "sif"),
+            ] {
+                let has = runs_images && value.split(' ').any(|one| one == kind);
+                set(ad, name, Value::Bool(has));
+            }
+        }
+        // From a newer agent.
+        _ => {}
+    }
+}
+
+fn arch(name: &str) -> &str {
+    match name {
+        "x86_64" => "X86_64",
+        "x86" => "INTEL",
+        other => other,
+    }
+}
+
+fn add_distribution(ad: &mut Ad, long_name: &str) {
+    let lower = long_name.to_ascii_lowercase();
+    let known = DISTRIBUTIONS.iter().find(|(part, _)| lower.contains(part));
+    let name = known.map_or("LINUX", |(_, name)| name);
+    let (major, rest) = digits(long_name.trim_start_matches(|c: char| !c.is_ascii_digit()));
+    let (minor, _) = digits(rest.strip_prefix('.').unwrap_or_default());
+    let number = |digits: &str| i64::from(digits.parse::<u32>().unwrap_or(0));
+    let (major, minor) = (number(major), number(minor.get(..2).unwrap_or(minor)));
+    set_text(ad, "OpSysLegacy", "LINUX");
+    set_text(ad, "OpSysLongName", long_name);
+    set_text(ad, "OpSysName", name);
+    set_text(ad, "OpSysShortName", name);
+    set_text(ad, "OpSysAndVer", &format!("{name}{major}"));
+    set(ad, "OpSysMajorVer", Value::Int(major));
+    set(ad, "OpSysVer", Value::Int(major * 100 + minor));
+}
+
+fn add_java(ad: &mut Ad, version: &str) {
+    set(ad, "HasJava", Value::Bool(true));
+    if version.is_empty() {
+        return;
+    }
+    let specification = match version.strip_prefix("1.") {
+        Some(old) => format!("1.{}", digits(old).0),
+        None => digits(version).0.to_owned(),
+    };
+    set_text(ad, "JavaVersion", version);
+    set_text(ad, "JavaSpecificationVersion", &specification);
+}
+
+/// The leading digits, and the rest.
+fn digits(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
+}
+
+fn set(ad: &mut Ad, name: &str, value: Value) {
+    ad.insert(name, Expression::Literal(value));
+}
+
+fn set_text(ad: &mut Ad, name: &str, text: &str) {
+    set(ad, name, Value::Text(text.into()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn values(attributes: &[(&str, &str)], names: &str) -> String {
+        let mut ad = Ad::default();
+        let owned = |(name, text): &(&str, &str)| ((*name).to_owned(), Value::Text((*text).into()));
+        describe(&mut ad, "n1", attributes.iter().map(owned));
+        let value = |name| {
+            ad.get(name)
+                .map_or_else(|| "-".to_owned(), ToString::to_string)
+        };
+        let values: Vec<String> = names.split(' ').map(value).collect();
+        values.join(" ").replace('"', "")
+    }
+
+    #[test]
+    fn distributions_have_htcondors_names_and_numbers() {
+        for (os, expected) in [
+            ("Debian GNU/Linux 12", "Debian Debian12 12 1200"),
+            ("Ubuntu 22.04.4 LTS", "Ubuntu Ubuntu22 22 2204"),
+            (
+                "AlmaLinux release 9.4 (Seafoam Ocelot)",
+                "AlmaLinux AlmaLinux9 9 904",
+            ),
+            (
+                "Rocky Linux release 8.10 (Green Obsidian)",
+                "Rocky Rocky8 8 810",
+            ),
+            (
+                "Red Hat Enterprise Linux release 9.3 (Plow)",
+                "RedHat RedHat9 9 903",
+            ),
+            (
+                "CentOS Linux release 7.9.2009 (Core)",
+                "CentOS CentOS7 7 709",
+            ),
+            ("CentOS Stream release 9", "CentOS CentOS9 9 900"),
+            ("Arch Linux", "LINUX LINUX0 0 0"),
+        ] {
+            let names = "OpSysName OpSysAndVer OpSysMajorVer OpSysVer";
+            assert_eq!(values(&[(PLATFORM, &format!("os={os}"))], names), expected);
+        }
+    }
+
+    #[test]
+    fn processor_and_software_are_the_agents() {
+        let arm = [
+            (PLATFORM, "arch=aarch64,java=1.8.0_412,new=1,images=dir"),
+            ("isolation", "namespaces"),
+        ];
+        let names =
+            "Arch Microarch has_avx2 HasJava JavaSpecificationVersion HasSandboxImage HasSIF";
+        assert_eq!(values(&arm, names), "aarch64 - - true 1.8 true false");
+        let intel = [(
+            PLATFORM,
+            "arch=x86_64,level=3,flags=avx avx2,images=dir sif",
+        )];
+        assert_eq!(
+            values(&intel, names),
+            "X86_64 x86_64-v3 true - - false false"
+        );
+    }
+
+    #[test]
+    fn the_operators_attributes_override_detected_ones() {
+        let names = "OpSysAndVer FileSystemDomain";
+        let detected = (PLATFORM, "os=Debian GNU/Linux 12");
+        assert_eq!(values(&[detected], names), "Debian12 n1");
+        let set = [
+            ("opsysandver", "Site1"),
+            ("FileSystemDomain", "lab"),
+            detected,
+        ];
+        assert_eq!(values(&set, names), "Site1 lab");
+    }
+}
