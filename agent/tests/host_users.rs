@@ -8,6 +8,8 @@ mod apart;
 mod devices;
 #[path = "host_users/docker.rs"]
 mod docker;
+#[path = "host_users/path_images.rs"]
+mod path_images;
 mod support;
 
 use std::fs::{self, Permissions};

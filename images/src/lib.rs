@@ -6,6 +6,8 @@
 //! - [`layer`]: one layer, put onto those below it; [`unpacker`]: by whom; [`packing`]: compressed
 //!   archives.
 //! - [`store`]: what this machine has, and how long it is kept; `places`: a layer of its own.
+//! - [`import`]: an image file, cached as one layer; `sif`: its format; [`squashfs`]: unpacking it.
+//! - [`apptainer`]: how a program starts in such a file or in an unpacked directory.
 //! - [`made`]: an image of what is on this machine, for trying things out.
 //! - [`tags`]: what a tag means now.
 //! - [`process`]: what an image says of the program that runs in it.
@@ -15,9 +17,11 @@
 //! Bytes come through a function that the agent gives ([`web::Web`]), so that proxies and
 //! authorities are the same for everything that it fetches.
 
+pub mod apptainer;
 pub mod capabilities;
 mod clock;
 pub mod errors;
+pub mod import;
 pub mod layer;
 pub mod login;
 pub mod made;
@@ -29,6 +33,8 @@ pub mod pull;
 pub mod registry;
 pub mod remove;
 pub mod run_options;
+mod sif;
+pub mod squashfs;
 pub mod store;
 pub mod tags;
 pub mod unpacker;

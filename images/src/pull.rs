@@ -63,7 +63,7 @@ pub struct Pulled {
 }
 
 impl Pulled {
-    fn new(image: Image, pin: Pin) -> Self {
+    pub(crate) fn new(image: Image, pin: Pin) -> Self {
         let _pin = Arc::new(pin);
         Self { image, _pin }
     }
@@ -85,7 +85,7 @@ struct Pull {
 
 /// Images share blobs and layers: of each, one at a time is brought and unpacked.
 #[derive(Debug, Clone, Default)]
-struct Turns(Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>);
+pub(crate) struct Turns(Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>);
 
 impl Turns {
     fn of(&self, digest: &str) -> Arc<tokio::sync::Mutex<()>> {
@@ -95,7 +95,7 @@ impl Turns {
         Arc::clone(turns.entry(digest.to_owned()).or_default())
     }
 
-    async fn take(&self, digest: &str) -> OwnedMutexGuard<()> {
+    pub(crate) async fn take(&self, digest: &str) -> OwnedMutexGuard<()> {
         self.of(digest).lock_owned().await
     }
 }
@@ -549,7 +549,7 @@ impl Part {
     }
 }
 
-fn hex(hash: Context) -> String {
+pub(crate) fn hex(hash: Context) -> String {
     let hash = hash.finish();
     let digits: String = hash
         .as_ref()

@@ -223,6 +223,18 @@ impl Store {
         self.folder.join("layers")
     }
 
+    /// A root without an image's layers, for a directory that is an image. Blocks.
+    ///
+    /// # Errors
+    /// The store cannot be written.
+    pub fn bare_root(&self) -> io::Result<Root> {
+        make_places(&self.layers_dir().join(PLACES))?;
+        Ok(Root {
+            layers_dir: self.layers_dir(),
+            layers: vec![PLACES.to_owned()],
+        })
+    }
+
     /// Where a blob is put while it comes.
     pub(crate) fn part(&self, digest: &str) -> PathBuf {
         self.folder.join("parts").join(digest.replace(':', "-"))

@@ -40,6 +40,9 @@ pub struct Confinement {
     /// The file of the sandbox that its standard input is.
     #[prost(string, optional, tag = "20")]
     pub stdin: Option<String>,
+    /// Its standard error is the same stream as its standard output.
+    #[prost(bool, tag = "21")]
+    pub stderr_to_stdout: bool,
     /// Folders and files at other places.
     #[prost(message, repeated, tag = "7")]
     pub volumes: Vec<Volume>,
@@ -301,6 +304,7 @@ impl Confinement {
             self.read_linux(linux, standing)?;
         }
         self.stdin = container.stdin.as_deref().map(input).transpose()?;
+        self.stderr_to_stdout = container.stderr_to_stdout();
         if let Some(info) = &container.tty_info {
             self.terminal = Some(terminal(info)?);
         }

@@ -1,6 +1,8 @@
 //! What a task says of its image and of the program in it, in Mesos' words or in Docker's.
 
-use allotment_images::Name;
+use std::fmt;
+
+use allotment_images::{Name, apptainer};
 use allotment_proto::mesos;
 
 use super::docker::{self, Sysctl, Tmpfs};
@@ -12,11 +14,29 @@ pub const SANDBOX: &str = "/mnt/mesos/sandbox";
 /// The longest `config.json` that comes with a task.
 pub(crate) const LOGIN_LEN_MAX: usize = 256 * 1024;
 
+/// Where an image comes from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ImageName {
+    /// A registry.
+    Registry(Name),
+    /// A SIF file or an unpacked directory on the host, or with `./` a SIF file in the sandbox.
+    Path(String),
+}
+
+impl fmt::Display for ImageName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Registry(name) => name.fmt(f),
+            Self::Path(path) => f.write_str(path),
+        }
+    }
+}
+
 /// The image that a container has as its root file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
     /// Which.
-    pub name: Name,
+    pub name: ImageName,
     /// Ask its registry again, though it is here.
     pub anew: bool,
     /// A `config.json` of Docker with what may pull it; `None`: the agent's.
@@ -80,10 +100,17 @@ impl Surroundings {
         let own_program =
             !command.shell() && command.value.as_deref().unwrap_or_default().is_empty();
         let user = command.user.clone().filter(|user| !user.is_empty());
-        let image = Image {
-            name: name
+        let is_path = apptainer::is_path(name);
+        let name = if is_path {
+            ImageName::Path(name.to_owned())
+        } else {
+            let name = name
                 .parse()
-                .map_err(|error| format!("an image, but {error}"))?,
+                .map_err(|error| format!("an image, but {error}"))?;
+            ImageName::Registry(name)
+        };
+        let image = Image {
+            name,
             anew,
             login,
             arguments: own_program.then(|| command.arguments.clone()),
@@ -92,7 +119,7 @@ impl Surroundings {
             in_sandbox: container.docker.is_none(),
             user: user.or(options.user),
             stop_signal: options.stop_signal,
-            read_only: options.read_only,
+            read_only: options.read_only || is_path,
             tmpfs: (options.tmpfs.into_iter())
                 .map(|(path, options)| Tmpfs { path, options })
                 .collect(),

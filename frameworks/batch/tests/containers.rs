@@ -242,17 +242,12 @@ fn an_image_that_cannot_be_had_holds_the_job_with_the_reason() {
 
 #[test]
 fn what_cannot_be_had_is_refused_with_the_way_on() {
-    let folder = tempfile::tempdir_in("/tmp").unwrap();
-    let unpacked = folder.path().file_name().unwrap().to_str().unwrap();
     let container = |image: &str| format!("container_image = {image}");
     for (line, parts) in [
         (
-            container("lib/tool.sif"),
-            ["image file of Apptainer", "docker://"],
+            container("docker://tool.sif"),
+            ["image file of Apptainer", "container_image"],
         ),
-        (container("./image"), ["unpacked", "docker://debian:12"]),
-        (container("/cvmfs/images/debian"), ["unpacked", "registry"]),
-        (container(unpacked), ["unpacked", "registry"]),
         (
             container("oras://x/y"),
             ["no registry", "docker://debian:12"],

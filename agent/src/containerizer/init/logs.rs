@@ -29,6 +29,8 @@ pub(in super::super) struct Bound {
     /// Bytes; 0 for none.
     pub(in super::super) size_max: u64,
     pub(in super::super) files_max: u32,
+    /// For stderr: the task writes to the pipe of stdout instead, and this file stays empty.
+    pub(in super::super) to_stdout: bool,
 }
 
 /// What one task writes.
@@ -87,6 +89,11 @@ impl Logs {
         let [stdout, stderr] = bounds;
         let (out, out_end) = open("stdout", stdout)?;
         let (err, err_end) = open("stderr", stderr)?;
+        let err_end = if stderr.to_stdout {
+            out_end.try_clone().map_err(|_| Errno::EMFILE)?
+        } else {
+            err_end
+        };
         let logs = Self {
             streams: vec![out, err],
             terminal: None,

@@ -74,6 +74,7 @@ pub(in super::super) fn bounds(launch: &Launch) -> [Bound; 2] {
     let bound = |size_max, files_max| Bound {
         size_max,
         files_max,
+        to_stdout: false,
     };
     let of = |logs: &messages::Logs| {
         [
@@ -81,7 +82,10 @@ pub(in super::super) fn bounds(launch: &Launch) -> [Bound; 2] {
             bound(logs.stderr_size_max, logs.stderr_files_max),
         ]
     };
-    launch.logs.as_ref().map(of).unwrap_or_default()
+    let [stdout, mut stderr] = launch.logs.as_ref().map(of).unwrap_or_default();
+    let asked = launch.confinement.as_ref();
+    stderr.to_stdout = asked.is_some_and(|asked| asked.stderr_to_stdout);
+    [stdout, stderr]
 }
 
 impl Init {

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use allotment_images::layer::Rights;
 use nix::errno::Errno;
+use nix::fcntl::AT_FDCWD;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{fstat, stat};
 use nix::unistd::{chdir, pivot_root};
@@ -31,6 +32,9 @@ use crate::core::image::SANDBOX;
 
 /// Files that the agent writes for each container, in a folder of the same name as theirs.
 const OWN_FILES: [&str; 3] = ["etc/hosts", "etc/hostname", "etc/resolv.conf"];
+
+/// Further ones for an image that was named by its path.
+const ACCOUNT_FILES: [&str; 2] = ["etc/passwd", "etc/group"];
 
 /// The directories down to the sandbox.
 const SANDBOX_PATH: [&str; 3] = ["/mnt", "/mnt/mesos", SANDBOX];
@@ -83,7 +87,9 @@ impl RootFs {
             ],
         };
         let refuses = root.read_only.then_some(Refuses::Writes);
-        let own = OWN_FILES.map(|file| (folder.join(file), format!("/{file}"), refuses));
+        let accounts = ACCOUNT_FILES.into_iter().filter(|_| root.has_accounts);
+        let own = OWN_FILES.into_iter().chain(accounts);
+        let own = own.map(|file| (folder.join(file), format!("/{file}"), refuses));
         let host_ipc = launch.confinement.as_ref().is_some_and(|c| c.host_ipc);
         let of_ipc = [("/dev/shm", None)];
         let of_ipc = of_ipc.iter().filter(|_| host_ipc && rights == Rights::Root);
@@ -159,7 +165,13 @@ impl RootFs {
         let cgroups = self.cgroups.as_ref();
         let cgroups = cgroups.filter(|_| self.rights == Rights::Root);
         let cgroups = cgroups.map(CgroupView::open).transpose().map_err(at)?;
-        self.change().map_err(at)?;
+        let directory = self
+            .open_directory()
+            .map_err(|errno| (Stage::ImageDirectory, errno))?;
+        let stage = directory
+            .as_ref()
+            .map_or(Stage::Root, |_| Stage::ImageDirectory);
+        self.change(directory).map_err(|errno| (stage, errno))?;
         sys::with_file_owner(self.owner(), || self.populate(cgroups.as_ref())).map_err(at)??;
         for sysctl in &self.root.sysctls {
             let path = Path::new("/proc/sys").join(sysctl.name.replace('.', "/"));
@@ -298,7 +310,17 @@ impl RootFs {
             && [mnt, mesos].map(device) == [device("/"); 2]
     }
 
-    fn change(&self) -> Result<(), Errno> {
+    /// Opens the host's directory that is the image. An overlay accepts only mounts of this namespace.
+    fn open_directory(&self) -> Result<Option<File>, Errno> {
+        let user = self
+            .id_mapped
+            .as_ref()
+            .map(|(id_map, _)| id_map.host_user());
+        let open = |path| sys::open_image(AT_FDCWD, path, user.as_ref());
+        self.root.directory.as_deref().map(open).transpose()
+    }
+
+    fn change(&self, directory: Option<File>) -> Result<(), Errno> {
         let layers_dir = Path::new(OsStr::from_bytes(&self.root.layers_dir));
         if let Some((_, layers)) = &self.id_mapped {
             sys::attach(layers.as_fd(), open_place(layers_dir, true)?.as_fd())?;
@@ -307,8 +329,15 @@ impl RootFs {
         // have any name.
         chdir(layers_dir)?;
         let folder = &self.root.folder;
+        // An image may contain a device file for one of the host's disks.
+        let mut flags = MsFlags::MS_NODEV;
+        let mut top = String::new();
+        if let Some(directory) = &directory {
+            flags |= MsFlags::MS_NOSUID;
+            top = format!("/proc/self/fd/{}:", directory.as_raw_fd());
+        }
         let options = format!(
-            "lowerdir={},upperdir={folder}/upper,workdir={folder}/work{}",
+            "lowerdir={top}{},upperdir={folder}/upper,workdir={folder}/work{}",
             self.root.layers.join(":"),
             self.rights.overlay_options()
         );
@@ -317,8 +346,7 @@ impl RootFs {
             Some("overlay"),
             merged.as_str(),
             Some("overlay"),
-            // An image may contain a device file for one of the host's disks.
-            MsFlags::MS_NODEV,
+            flags,
             Some(options.as_str()),
         )?;
         chdir(merged.as_str())?;

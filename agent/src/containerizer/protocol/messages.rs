@@ -276,6 +276,12 @@ pub(in super::super) struct Root {
     /// Run in order, once everything is mounted.
     #[prost(message, repeated, tag = "7")]
     pub(in super::super) hooks: Vec<Hook>,
+    /// A directory of the host that lies on top of the layers. It is opened as the host user.
+    #[prost(string, optional, tag = "9")]
+    pub(in super::super) directory: Option<String>,
+    /// The files for `/etc` include `passwd` and `group`.
+    #[prost(bool, tag = "10")]
+    pub(in super::super) has_accounts: bool,
 }
 
 /// The next container of an init. With its bytes come the journal, the launcher's lock and, for a

@@ -192,6 +192,10 @@ pub(in super::super) fn failure_message(program: &Program, stage: i32, errno: i3
             "cannot make the image the container's root: {why}; the agent's work folder must lie on \
              a file system that overlayfs can write to, such as ext4 or xfs"
         ),
+        Some(Stage::ImageDirectory) => format!(
+            "cannot mount the image directory: {why}; it must be readable by the task's host user, \
+             on a file system that overlayfs supports, and must not contain the agent's work directory"
+        ),
         Some(Stage::Network) => format!("cannot enter the container's network: {why}"),
         Some(Stage::WorkingDir) => {
             format!("cannot start {program:?} in its working directory: {why}")

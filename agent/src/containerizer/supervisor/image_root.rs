@@ -1,11 +1,12 @@
 //! The directories, the user and the record of a container with an image.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use allotment_images::apptainer;
 use allotment_images::process::{Asked, Identity, Process, group_id, identity};
 use allotment_images::run_options::mount_point;
 use allotment_images::store::{Pin, Root, Store};
@@ -16,20 +17,21 @@ use super::super::protocol::id_map::{IdMap, Mapping};
 use super::super::protocol::messages;
 use super::etc_files::Files;
 use super::id_ranges::IdRanges;
+use super::path_image::{self, Contents, Inspected};
 use super::rootless::is_rootless;
 use super::user::User;
 use crate::core::confinement::Volume;
 use crate::core::docker::anonymous;
-use crate::core::image::{Image, SANDBOX};
+use crate::core::image::{Image, ImageName, SANDBOX};
 use crate::core::{ContainerId, Launch};
-use crate::fetcher::Switch;
 
 /// A container's image.
 #[derive(Debug)]
 pub(super) struct Provisioned {
     pub(super) root: Root,
     pub(super) record: Record,
-    _pin: Pin,
+    /// `None` for a directory.
+    _pin: Option<Pin>,
 }
 
 /// What is kept of a container's image beside it.
@@ -48,12 +50,34 @@ pub(super) struct Record {
     /// Absent in records of older versions.
     #[serde(default)]
     hostname: Option<String>,
+    /// The host's directory that is the image. Then `image` is empty.
+    #[serde(default)]
+    directory: Option<String>,
+    /// The shell that loads the variables of an Apptainer image.
+    #[serde(default)]
+    shell: Option<String>,
 }
 
 impl Record {
     pub(super) fn user(&self) -> User {
         let ids = (self.uid, self.gid, self.groups.clone());
         User::in_image(self.home.clone(), ids, self.id_map.clone())
+    }
+
+    /// The program and argv that start a command with the image's variables.
+    pub(super) fn wrap(
+        &self,
+        (program, argv): (String, Vec<String>),
+        set: &[(String, String)],
+    ) -> (String, Vec<String>) {
+        let Some(shell) = &self.shell else {
+            return (program, argv);
+        };
+        let arguments = argv.get(1..).unwrap_or_default();
+        (
+            shell.clone(),
+            apptainer::command(shell, set, &program, arguments),
+        )
     }
 
     /// The variables of a program in this image that is given `set`.
@@ -81,22 +105,48 @@ impl Record {
 /// Makes the folders of a container with an image, and gives it its sandbox. Blocks.
 pub(super) fn make(
     (store, id_ranges): (&Arc<Store>, &IdRanges),
-    (image, asked): (&allotment_images::Image, &Image),
-    host_user: Option<Switch>,
+    (contents, asked): (&Contents, &Image),
+    host_user: &User,
     (folder, sandbox): (&Path, &Path),
     files: &Files,
 ) -> Result<Provisioned, String> {
-    let (root, pin) = store
-        .pin(&image.id)
-        .ok_or_else(|| format!("{} was deleted just now; start the task again", asked.name))?;
-    let user = asked.user.as_deref().unwrap_or(&image.process.user);
+    let (root, pin, image) = match contents {
+        Contents::Stored(image) => {
+            let gone = || format!("{} was deleted just now; start the task again", asked.name);
+            let (root, pin) = store.pin(&image.id).ok_or_else(gone)?;
+            (root, Some(pin), Some(image))
+        }
+        Contents::Directory(_) => (store.bare_root().map_err(not_made)?, None, None),
+    };
+    let mut process = image.map(|image| image.process.clone()).unwrap_or_default();
+    let inspected = match &asked.name {
+        ImageName::Registry(_) => None,
+        ImageName::Path(path) => {
+            process.env = apptainer::variables(path);
+            Some(inspect(contents, &root, host_user)?)
+        }
+    };
     let Identity {
         uid,
         gid,
         groups,
         home,
-    } = identity_in(&root, user, &asked.groups).map_err(|why| format!("{}: {why}", asked.name))?;
-    let mut process = image.process.clone();
+    } = match &inspected {
+        Some(Inspected {
+            ids: (uid, gid, groups),
+            ..
+        }) => Identity {
+            uid: *uid,
+            gid: *gid,
+            groups: groups.clone(),
+            home: SANDBOX.to_owned(),
+        },
+        None => {
+            let user = asked.user.as_deref().unwrap_or(&process.user);
+            identity_in(&root, user, &asked.groups)
+                .map_err(|why| format!("{}: {why}", asked.name))?
+        }
+    };
     if let Some(entrypoint) = &asked.entrypoint {
         process.entrypoint.clone_from(entrypoint);
         process.cmd.clear();
@@ -105,7 +155,7 @@ pub(super) fn make(
     let otherwise = if asked.in_sandbox { SANDBOX } else { "/" };
     let working_dir = asked.working_dir.as_ref().or(of_image);
     let working_dir = working_dir.map_or(otherwise, String::as_str).to_owned();
-    let id_map = match host_user {
+    let id_map = match host_user.switch.clone() {
         Some((host_uid, host_gid, host_groups)) => {
             let base = id_ranges.base_of(host_uid)?;
             Some(IdMap {
@@ -127,7 +177,9 @@ pub(super) fn make(
     let record = Record {
         id_map,
         hostname: Some(files.hostname.clone()),
-        image: image.id.clone(),
+        image: image.map(|image| image.id.clone()).unwrap_or_default(),
+        directory: image.is_none().then(|| asked.name.to_string()),
+        shell: inspected.as_ref().and_then(|found| found.shell.clone()),
         process,
         uid,
         gid,
@@ -140,6 +192,9 @@ pub(super) fn make(
             fs::create_dir_all(folder.join(part))?;
         }
         for (name, text) in &files.texts {
+            fs::write(folder.join("etc").join(name), text)?;
+        }
+        for (name, text) in inspected.iter().flat_map(|found| &found.accounts) {
             fs::write(folder.join("etc").join(name), text)?;
         }
         let give = |path: &Path, (uid, gid)| {
@@ -155,12 +210,28 @@ pub(super) fn make(
         }
         fs::write(folder.join("record"), serde_json::to_vec(&record)?)
     })();
-    written.map_err(|error| format!("cannot make the container's folders: {error}"))?;
+    written.map_err(not_made)?;
     Ok(Provisioned {
         root,
         record,
         _pin: pin,
     })
+}
+
+fn not_made(error: io::Error) -> String {
+    format!("cannot make the container's folders: {error}")
+}
+
+/// Reads an image that was named by its path, and has at most one layer. Blocks.
+fn inspect(contents: &Contents, root: &Root, user: &User) -> Result<Inspected, String> {
+    match contents {
+        Contents::Directory(directory) => path_image::inspect(directory, user),
+        Contents::Stored(_) => {
+            let layer = root.layers.first().map_or("", String::as_str);
+            let layer = File::open(root.layers_dir.join(layer)).map_err(not_made)?;
+            path_image::inspect(&layer, user)
+        }
+    }
 }
 
 /// A user of the image, with further `groups`. Blocks.
@@ -181,7 +252,12 @@ impl Provisioned {
     /// That of a container of an earlier run, from its directory. Blocks.
     pub(super) fn recover(store: &Arc<Store>, folder: &Path) -> Option<Self> {
         let record: Record = serde_json::from_slice(&fs::read(folder.join("record")).ok()?).ok()?;
-        let (root, pin) = store.pin(&record.image)?;
+        let (root, pin) = match record.directory {
+            Some(_) => (store.bare_root().ok()?, None),
+            None => store
+                .pin(&record.image)
+                .map(|(root, pin)| (root, Some(pin)))?,
+        };
         Some(Self {
             root,
             record,
@@ -202,6 +278,12 @@ impl Provisioned {
             return;
         };
         let volumes = &mut launch.confinement.volumes;
+        if self.record.directory.is_some() {
+            // Root would copy files that the host user may not read.
+            volumes
+                .iter_mut()
+                .for_each(|volume| volume.populate = false);
+        }
         for path in self.volumes() {
             let mounted = volumes.iter().map(|volume| &volume.container_path);
             let mut mounted = mounted.chain(image.tmpfs.iter().map(|tmpfs| &tmpfs.path));
@@ -221,6 +303,7 @@ impl Provisioned {
     /// # Errors
     /// It knows no such user.
     pub(super) fn user(&self, asked: Option<&Image>) -> Result<User, String> {
+        let asked = asked.filter(|image| matches!(image.name, ImageName::Registry(_)));
         let Some((user, asked)) = asked.and_then(|image| Some((image.user.as_ref()?, image)))
         else {
             return Ok(self.record.user());
@@ -246,6 +329,8 @@ impl Provisioned {
             sysctls: asked.sysctls.clone(),
             directories: self.volumes().collect(),
             hooks: Vec::new(),
+            directory: self.record.directory.clone(),
+            has_accounts: matches!(asked.name, ImageName::Path(_)),
         }
     }
 

@@ -13,6 +13,7 @@
 //! - `provision`: images and networks. `rootless`: what of them the agent can have without root.
 //! - `image_root`: the directories and user of a container with an image; `etc_files`: its `hosts`
 //!   and `resolv.conf`; `sandbox_login`: registry credentials among its fetched files.
+//!   `path_image`: SIF files and unpacked directories.
 //! - `devices`: GPUs and device files, with `cdi` specifications. `named_volumes`: Docker's.
 //! - `user`: host accounts; `id_ranges`: host ids for the other users of their images.
 //! - `permissions`: who can enter the work directory; `volume_owner`: who owns a persistent volume.
@@ -33,6 +34,7 @@ pub(crate) mod nested;
 mod news;
 mod orders;
 mod outgoing;
+mod path_image;
 mod permissions;
 mod plugin_discovery;
 pub(super) mod process;

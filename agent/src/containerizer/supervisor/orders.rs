@@ -336,6 +336,10 @@ impl Supervisor {
             }
             _ => (launch.program.clone(), launch.argv.clone()),
         };
+        let (program, argv) = match image {
+            Some(image) => image.record.wrap((program, argv), &launch.environment),
+            None => (program, argv),
+        };
         Ok(messages::Launch {
             id,
             name: launch.container.as_str().to_owned(),

@@ -21,10 +21,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use allotment_images::import::Importer;
 use allotment_images::login::DockerConfig;
 use allotment_images::remove::remove_all;
 use allotment_images::store::Store;
-use allotment_images::{Images, Unpacker, layer};
+use allotment_images::{Images, Name, Unpacker, layer};
 use allotment_network::{Networks, Request};
 use tokio::sync::{OnceCell, mpsc};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -32,11 +33,12 @@ use tokio::task::{JoinSet, spawn_blocking};
 use super::etc_files::Files;
 use super::id_ranges::IdRanges;
 use super::image_root::{self, Provisioned};
+use super::path_image::{self, Contents};
 use super::rootless::{Apart, is_rootless};
 use super::shared_networks::SharedNetworks;
 use super::user::User;
 use super::volume_plugins::VolumePlugins;
-use crate::core::image::Image;
+use crate::core::image::{Image, ImageName};
 use crate::core::{ContainerId, Input, Launch};
 use crate::provisioning::ProvisionSettings;
 
@@ -50,6 +52,7 @@ pub(crate) struct Provisioner(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     images: Images,
+    importer: Importer,
     images_max: u64,
     networks: allotment_network::Settings,
     /// Opened with the first container that wants one, or that has one.
@@ -103,6 +106,8 @@ impl Provisioner {
         }
         let store = Arc::new(Store::open(&work_dir.join("images"))?);
         let limits = layer::Limits::default();
+        let bytes = limits.bytes.min(settings.images_max);
+        let importer = Importer::new(Arc::clone(&store), layer::Limits { bytes, ..limits });
         let shared = SharedNetworks::recover(&roots, &live);
         live.extend(shared.names());
         let plugins = VolumePlugins {
@@ -111,6 +116,7 @@ impl Provisioner {
         };
         Ok(Self(Arc::new(Inner {
             images: Images::new(web, settings.registries(), store, limits).unpacked_by(unpacker),
+            importer,
             images_max: settings.images_max,
             networks: settings.networks(&work_dir.join("network")),
             opened: OnceCell::new(),
@@ -182,13 +188,16 @@ impl Provisioner {
         (user, sandbox): (&mut User, &Path),
         news: &mpsc::Sender<Input>,
     ) -> Result<Provided, String> {
-        let host_user = user.switch.clone();
-        if launch.image.is_some() && host_user.is_some() {
+        let host_user = user.clone();
+        if launch.image.is_some() && host_user.switch.is_some() {
             check_host_ports(launch)?;
         }
         let container = launch.container.as_str();
         let image = match &launch.image {
-            Some(image) => Some((self.pull((&launch.container, image), news).await?, image)),
+            Some(image) => {
+                let contents = self.contents((&launch.container, image), (user, sandbox), news);
+                Some((contents.await?, image))
+            }
             None => None,
         };
         let network = &launch.network;
@@ -241,7 +250,7 @@ impl Provisioner {
                     image_root::make(
                         (this.0.images.store(), &this.0.id_ranges),
                         (&image, &asked),
-                        host_user,
+                        &host_user,
                         (&root, &sandbox),
                         &files,
                     )
@@ -276,9 +285,30 @@ impl Provisioner {
         })
     }
 
-    async fn pull(
+    /// Pulls or opens an image.
+    async fn contents(
         &self,
         (container, image): (&ContainerId, &Image),
+        (user, sandbox): (&User, &Path),
+        news: &mpsc::Sender<Input>,
+    ) -> Result<Contents, String> {
+        let contents = match &image.name {
+            ImageName::Registry(name) => {
+                Contents::Stored(self.pull((container, image, name), news).await?)
+            }
+            ImageName::Path(path) => {
+                let opening =
+                    path_image::open(&self.0.importer, (path, sandbox), user.switch.clone());
+                reporting(opening, (container, news), || format!("unpacking {path}")).await?
+            }
+        };
+        self.sweep();
+        Ok(contents)
+    }
+
+    async fn pull(
+        &self,
+        (container, image, name): (&ContainerId, &Image, &Name),
         news: &mpsc::Sender<Input>,
     ) -> Result<allotment_images::Pulled, String> {
         let images = match &image.login {
@@ -291,22 +321,14 @@ impl Provisioner {
                 self.0.images.with_login(config)
             }
         };
-        let pulling = images.pull(&image.name, image.anew);
-        tokio::pin!(pulling);
-        let pulled = loop {
-            tokio::select! {
-                pulled = &mut pulling => break pulled,
-                () = tokio::time::sleep(NEWS_INTERVAL) => {
-                    let progress = images.progress(&image.name).unwrap_or_default();
-                    let message = format!("pulling {}: {progress}", image.name);
-                    let container = container.clone();
-                    let _ = news.send(Input::Preparing { container, message }).await;
-                }
-            }
+        let progress = || {
+            format!(
+                "pulling {name}: {}",
+                images.progress(name).unwrap_or_default()
+            )
         };
-        let pulled = pulled.map_err(|error| error.to_string())?;
-        self.sweep();
-        Ok(pulled)
+        let pulled = reporting(images.pull(name, image.anew), (container, news), progress).await;
+        pulled.map_err(|error| error.to_string())
     }
 
     /// Deletes images that nobody uses where there are too many.
@@ -379,6 +401,24 @@ impl Provisioner {
     /// The folder with what a container changed of its image.
     pub(super) fn changes(&self, container: &ContainerId) -> PathBuf {
         self.0.roots.join(container.as_str()).join("upper")
+    }
+}
+
+/// Awaits `work`, and meanwhile tells the core its `progress`.
+async fn reporting<T>(
+    work: impl Future<Output = T>,
+    (container, news): (&ContainerId, &mpsc::Sender<Input>),
+    progress: impl Fn() -> String,
+) -> T {
+    tokio::pin!(work);
+    loop {
+        tokio::select! {
+            done = &mut work => return done,
+            () = tokio::time::sleep(NEWS_INTERVAL) => {
+                let (container, message) = (container.clone(), progress());
+                let _ = news.send(Input::Preparing { container, message }).await;
+            }
+        }
     }
 }
 

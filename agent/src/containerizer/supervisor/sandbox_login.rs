@@ -8,7 +8,7 @@ use std::path::Path;
 use allotment_images::login::DockerConfig;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
-use crate::core::image::{Image, LOGIN_LEN_MAX};
+use crate::core::image::{Image, ImageName, LOGIN_LEN_MAX};
 
 /// Where Docker looks in its home directory, which under Mesos is the sandbox.
 const FILES: [&str; 2] = [".docker/config.json", ".dockercfg"];
@@ -18,7 +18,9 @@ const FILES: [&str; 2] = [".docker/config.json", ".dockercfg"];
 /// # Errors
 /// The file is there but cannot be used.
 pub(super) fn adopt(image: &mut Image, sandbox: &Path) -> Result<(), String> {
-    let (None, Ok(sandbox)) = (&image.login, File::open(sandbox)) else {
+    let (ImageName::Registry(pulled), None, Ok(sandbox)) =
+        (&image.name, &image.login, File::open(sandbox))
+    else {
         return Ok(());
     };
     for name in FILES {
@@ -32,7 +34,7 @@ pub(super) fn adopt(image: &mut Image, sandbox: &Path) -> Result<(), String> {
                  `docker login`"
             )
         })?;
-        if config.has_login_for(image.name.registry()) {
+        if config.has_login_for(pulled.registry()) {
             image.login = Some(text.into_bytes());
             break;
         }

@@ -1,6 +1,7 @@
 //! The few system calls that safe wrappers do not offer; all `unsafe` code of the agent is here,
 //! in `spawn`, which starts a task, `harden`, which takes powers from it, `mounts` and `pidfd`.
-//! `terminal`: pseudo terminals. `fs_user`: file access as another user.
+//! `terminal`: pseudo terminals. `fs_user`: file access as another user. `image_path`: an
+//! image opened as its user.
 //!
 //! What makes the blocks sound is said beside each. Two facts hold for all of them: the launcher
 //! and every container init have exactly one thread, so no lock can be held by somebody else at
@@ -19,6 +20,7 @@ use tokio::io::unix::AsyncFd;
 
 mod fs_user;
 mod harden;
+mod image_path;
 mod mounts;
 mod pidfd;
 mod spawn;
@@ -27,6 +29,7 @@ mod terminal;
 pub(super) use fs_user::with_file_owner;
 pub(crate) use fs_user::with_fs_user;
 pub(super) use harden::{Capabilities, Hardening, Instruction, RlimitKind, try_filter};
+pub(super) use image_path::open_image;
 pub(super) use mounts::{Refuses, attach, clone_tree, map_ids, restrict, restrict_path};
 pub(super) use pidfd::{began_by, pidfd_getfd, pidfd_kill, pidfd_open, since_boot};
 pub(super) use spawn::{ChildStack, Credentials, Entrance, Stage, Streams, TaskPlan, spawn_task};

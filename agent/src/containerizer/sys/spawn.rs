@@ -41,6 +41,7 @@ pub(in super::super) enum Stage {
     Populate,
     Sysctl,
     Hook,
+    ImageDirectory,
 }
 
 impl Stage {
@@ -72,6 +73,7 @@ impl Stage {
             Self::Populate,
             Self::Sysctl,
             Self::Hook,
+            Self::ImageDirectory,
         ]
         .into_iter()
         .find(|stage| *stage as i32 == number)

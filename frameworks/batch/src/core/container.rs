@@ -5,6 +5,7 @@
 
 use allotment_framework_sdk::Command;
 use allotment_framework_sdk::api::ContainerInfo;
+use allotment_images::apptainer::is_path;
 use allotment_proto::allot::JobContainer;
 use allotment_proto::mesos;
 use allotment_proto::mesos::container_info::docker_info::{Network, PortMapping};
@@ -19,6 +20,9 @@ use super::outcome::is_inside;
 /// Where a container finds its sandbox, as in Mesos.
 const SANDBOX: &str = "/mnt/mesos/sandbox";
 
+/// The writable directories of a read-only Apptainer image, and their hidden names in the sandbox.
+const TEMPORARY: [(&str, &str); 2] = [("/tmp", ".tmp"), ("/var/tmp", ".var_tmp")];
+
 /// Where the job finds its sandbox.
 pub(super) fn scratch(container: &JobContainer) -> &str {
     container.target_dir.as_deref().unwrap_or(SANDBOX)
@@ -29,6 +33,16 @@ pub(super) fn command(container: &JobContainer, program: Program, ports: &[u16])
     let mut volumes = Vec::new();
     let folders = container.scratch_dirs.iter();
     volumes.extend(folders.map(|folder| from_sandbox(folder, folder.trim_start_matches('/'))));
+    let is_apptainer = is_path(&container.image);
+    for (place, name) in TEMPORARY.into_iter().filter(|_| is_apptainer) {
+        let taken = container.scratch_dirs.iter().chain(&container.target_dir);
+        if !taken
+            .chain(&program.folder)
+            .any(|other| other.trim_end_matches('/') == place)
+        {
+            volumes.push(from_sandbox(place, name));
+        }
+    }
     if let Some(place) = &container.target_dir {
         volumes.push(from_sandbox(place, "."));
     }
@@ -143,8 +157,10 @@ fn text(name: &str, text: String) -> mesos::Volume {
 /// # Errors
 /// What is wrong, and what to do.
 pub(super) fn check(container: &JobContainer) -> Result<(), String> {
-    let image: Result<allotment_images::Name, _> = container.image.parse();
-    image.map_err(|error| error.to_string())?;
+    if !is_path(&container.image) {
+        let image: Result<allotment_images::Name, _> = container.image.parse();
+        image.map_err(|error| error.to_string())?;
+    }
     container
         .network
         .iter()

@@ -1,9 +1,11 @@
 //! What a submit file says of the container that its jobs run in: universes docker and container.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use allotment_classads::{Expression, Value};
 use allotment_images::Name;
-use allotment_proto::allot::{JobContainer, JobService};
+use allotment_images::apptainer::{self, is_path};
+use allotment_proto::allot::{FileTransfer, JobContainer, JobService, JobSpec};
 
 use super::super::SubmitError;
 use super::super::commands::Command;
@@ -11,8 +13,9 @@ use super::super::lines::shorten;
 use super::super::values::{boolean, integer, list, unquoted};
 use super::super::world::Kind;
 use super::parallel::PARALLEL;
-use super::{Builder, Reader};
+use super::{Builder, Reader, require, text};
 use crate::core::container::{check_network, check_place, check_service};
+use crate::core::outcome::is_inside;
 
 /// Commands that say something of a container alone.
 const OF_CONTAINERS: [Command; 6] = [
@@ -23,6 +26,11 @@ const OF_CONTAINERS: [Command; 6] = [
     Command::DockerPullPolicy,
     Command::MountUnderScratch,
 ];
+
+/// The attribute by which pools with Apptainer take an image: as users write it, and as a macro.
+const SINGULARITY_IMAGE: [&str; 2] = ["+SingularityImage", "my.singularityimage"];
+
+const TRANSFER_CONTAINER: [&str; 1] = ["transfer_container"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Universe {
@@ -40,14 +48,20 @@ impl Builder<'_> {
             None => Universe::Vanilla,
         };
         let image = self.read_image(reader, universe)?;
+        let always_pull = reader
+            .value(Command::DockerPullPolicy, always_pull)
+            .flatten();
+        let network = reader.value(Command::DockerNetworkType, network);
+        let override_entrypoint = reader.value(Command::DockerOverrideEntrypoint, boolean);
+        let services = read_services(reader);
+        let is_apptainer = is_path(&image) || !names_by_command(reader);
+        let shares_network = is_apptainer && services.is_empty();
         Some(JobContainer {
             image,
-            always_pull: reader
-                .value(Command::DockerPullPolicy, always_pull)
-                .flatten(),
-            network: reader.value(Command::DockerNetworkType, network).flatten(),
-            override_entrypoint: reader.value(Command::DockerOverrideEntrypoint, boolean),
-            services: read_services(reader),
+            always_pull,
+            network: network.unwrap_or_else(|| shares_network.then(|| "host".to_owned())),
+            override_entrypoint: override_entrypoint.or_else(|| is_apptainer.then_some(true)),
+            services,
             target_dir: reader.value(Command::ContainerTargetDir, place),
             scratch_dirs: reader
                 .value(Command::MountUnderScratch, |value| {
@@ -59,8 +73,104 @@ impl Builder<'_> {
 
     /// Whether an image is named, be it a right one or not.
     pub(super) fn names_image(reader: &mut Reader<'_, '_>) -> bool {
-        let images = [Command::ContainerImage, Command::DockerImage];
-        images.into_iter().any(|image| reader.text(image).is_some())
+        names_by_command(reader) || singularity_image(reader).is_some()
+    }
+
+    /// Decides whether an image file is transferred, and requires agents that can run it.
+    #[expect(dead_code, reason = "not called yet")]
+    pub(super) fn place_image(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
+        let Some(container) = &spec.container else {
+            return;
+        };
+        let transfer = reader.macros.command(&TRANSFER_CONTAINER);
+        let transfer = reader.keep(transfer).flatten().and_then(|value| {
+            let parsed = boolean(&value);
+            parsed
+                .map_err(|problem| reader.refuse_as(&TRANSFER_CONTAINER, &problem))
+                .ok()
+        });
+        if !is_path(&container.image) {
+            return;
+        }
+        let path = container.image.clone();
+        let kind = self.world.kind(Path::new(&path));
+        let is_file = kind.map_or_else(|| is_sif(&path), |kind| kind == Kind::File);
+        require(spec, if is_file { "HasSIF" } else { "HasSandboxImage" });
+        if spec.executable.is_none() {
+            reader.refuse(
+                Command::Executable,
+                "a SIF or directory image has no entrypoint; name the program",
+            );
+        }
+        let names = if names_by_command(reader) {
+            Command::ContainerImage.names()
+        } else {
+            &SINGULARITY_IMAGE
+        };
+        // `+SingularityImage` names a path on the agent, unless it is relative.
+        let is_on_agent = !names_by_command(reader)
+            && singularity_image(reader).is_some_and(|value| value.starts_with("\"/"));
+        let stays = is_on_agent || path.starts_with("/cvmfs/");
+        if stays || spec.file_transfer() == FileTransfer::No || kind == Some(Kind::Directory) {
+            return;
+        }
+        let name = apptainer::name(&path);
+        let inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
+        let listed = inputs.clone().find(|input| apptainer::name(input) == name);
+        let problem = match (listed, kind) {
+            (Some(input), Some(_)) if *input != path => {
+                format!("the input {input} has the same name; rename one of them")
+            }
+            (Some(_), _) => return use_transferred(spec, &path),
+            (None, _) if transfer == Some(false) => return,
+            (None, Some(_)) => {
+                spec.transfer_input
+                    .get_or_insert_default()
+                    .items
+                    .push(path.clone());
+                return use_transferred(spec, &path);
+            }
+            (None, None) => format!(
+                "{path} does not exist; correct the path, or set transfer_container = false if the agents have it"
+            ),
+        };
+        reader.refuse_as(names, &problem);
+    }
+
+    /// The name of an image in a registry, or the absolute path of a file or directory.
+    fn image_or_path(&self, reader: &mut Reader<'_, '_>, value: &str) -> Result<String, String> {
+        let value = value.strip_prefix("file://").unwrap_or(value);
+        if value.contains("://") {
+            return image(value);
+        }
+        let directory = reader.text(Command::InitialDir).unwrap_or_default();
+        let path: PathBuf = self
+            .world
+            .folder()
+            .join(directory)
+            .join(value)
+            .components()
+            .collect();
+        let looks_like_path =
+            value.starts_with(['/', '.']) || value.ends_with('/') || is_sif(value);
+        if looks_like_path || self.world.kind(&path).is_some() {
+            return Ok(text(&path));
+        }
+        image(value)
+    }
+
+    /// The image in `+SingularityImage`, whose value is `expression`.
+    fn read_attribute(&self, reader: &mut Reader<'_, '_>, expression: &str) -> Option<String> {
+        let image = match expression.parse() {
+            Ok(Expression::Literal(Value::Text(value))) => self.image_or_path(reader, &value),
+            _ => Err(format!(
+                "{} is not a string; write the image's path in double quotes",
+                shorten(expression)
+            )),
+        };
+        image
+            .map_err(|problem| reader.refuse_as(&SINGULARITY_IMAGE, &problem))
+            .ok()
     }
 
     fn read_image(&mut self, reader: &mut Reader<'_, '_>, universe: Universe) -> Option<String> {
@@ -78,15 +188,17 @@ impl Builder<'_> {
                 reader.refuse(Command::ContainerImage, problem);
                 None
             }
-            (Some(_), None) => {
-                let world = self.world;
-                reader.value(Command::ContainerImage, |value| {
-                    let is_here = |path: &str| world.kind(&world.folder().join(path));
-                    image_or_file(unquoted(value), is_here)
-                })
+            (Some(value), None) => {
+                let image = self.image_or_path(reader, unquoted(&value));
+                image
+                    .map_err(|problem| reader.refuse(Command::ContainerImage, &problem))
+                    .ok()
             }
             (None, Some(_)) => reader.value(Command::DockerImage, |value| image(unquoted(value))),
             (None, None) => {
+                if let Some(expression) = singularity_image(reader) {
+                    return self.read_attribute(reader, &expression);
+                }
                 self.without_image(reader, universe);
                 None
             }
@@ -110,6 +222,44 @@ impl Builder<'_> {
         };
         let problem = format!("it needs an image; name one, for example `{example}`");
         reader.refuse(Command::Universe, &problem);
+    }
+}
+
+fn names_by_command(reader: &mut Reader<'_, '_>) -> bool {
+    let images = [Command::ContainerImage, Command::DockerImage];
+    images.into_iter().any(|image| reader.text(image).is_some())
+}
+
+/// The expression of `+SingularityImage`, unless it names nothing.
+fn singularity_image(reader: &mut Reader<'_, '_>) -> Option<String> {
+    let value = reader.macros.command(&SINGULARITY_IMAGE[1..]);
+    let value = reader.keep(value).flatten();
+    value.filter(|value| value != "\"\"" && !value.eq_ignore_ascii_case("undefined"))
+}
+
+fn is_sif(path: &str) -> bool {
+    Path::new(path)
+        .extension()
+        .is_some_and(|end| end.eq_ignore_ascii_case("sif"))
+}
+
+/// Makes a job run from the copy of the input `path` in its sandbox.
+fn use_transferred(spec: &mut JobSpec, path: &str) {
+    let relative = Path::new(path)
+        .strip_prefix(spec.initial_dir())
+        .ok()
+        .map(text);
+    let is_listed = spec
+        .transfer_input
+        .iter()
+        .flat_map(|list| &list.items)
+        .any(|input| input == path);
+    let kept = relative.filter(|name| is_listed && spec.preserve_paths() && is_inside(name));
+    if let Some(container) = &mut spec.container {
+        container.image = format!(
+            "./{}",
+            kept.as_deref().unwrap_or_else(|| apptainer::name(path))
+        );
     }
 }
 
@@ -159,43 +309,20 @@ fn image(value: &str) -> Result<String, String> {
         Some((scheme, name)) if scheme.eq_ignore_ascii_case("docker") => name,
         Some(_) => {
             return Err(format!(
-                "{value:?} is in no registry of container images, and agents have them from there \
-                 alone; name one as in docker://debian:12"
+                "{value:?} is in no registry of container images; name one as in \
+                 docker://debian:12, or download it and name the .sif file"
             ));
         }
         None => value,
     };
-    if Path::new(bare)
-        .extension()
-        .is_some_and(|end| end.eq_ignore_ascii_case("sif"))
-    {
+    if is_sif(bare) {
         return Err(format!(
-            "{bare:?} is an image file of Apptainer, which agents cannot run; name the image that \
-             it was made of, as in docker://debian:12, or push it to a registry as a container \
-             image"
+            "{bare:?} is an image file of Apptainer; name it in `container_image`, without docker://"
         ));
     }
     let known: Result<Name, _> = bare.parse();
     known.map_err(|error| error.to_string())?;
     Ok(bare.to_owned())
-}
-
-/// The same where HTCondor takes files and unpacked folders, too.
-fn image_or_file(
-    value: &str,
-    is_here: impl FnOnce(&str) -> Option<Kind>,
-) -> Result<String, String> {
-    if value.contains("://") || value.ends_with(".sif") {
-        return image(value);
-    }
-    let is_path = value.starts_with(['/', '.']) || value.ends_with('/');
-    if is_path || is_here(value).is_some() {
-        return Err(format!(
-            "{value:?} is an image in a file or an unpacked one, which agents cannot run; name one \
-             of a registry, as in docker://debian:12"
-        ));
-    }
-    image(value)
 }
 
 fn always_pull(value: &str) -> Result<Option<bool>, String> {

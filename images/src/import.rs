@@ -1,0 +1,170 @@
+//! Image files in the store: each is unpacked once, and found again by the hash of its contents.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
+
+use ring::digest::{Context, SHA256};
+use tokio::task::spawn_blocking;
+
+use crate::layer::Limits;
+use crate::process::Process;
+use crate::pull::{Pulled, Turns, digest_of, hex};
+use crate::squashfs::{Extraction, too_large};
+use crate::store::{Image, Store};
+use crate::{clock, sif};
+
+/// Each transferred copy of a file adds a hash, so they are forgotten at this number.
+const HASHES_MAX: usize = 1024;
+
+/// A file that changed more recently could change again without a new timestamp.
+const SETTLED: Duration = Duration::from_secs(2);
+
+/// A version of a file as one user sees it: uid, device, inode, length and time of change.
+type Version = (u32, u64, u64, u64, (i64, i64));
+
+/// Unpacks SIF and SquashFS files into a store; cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Importer {
+    store: Arc<Store>,
+    limits: Limits,
+    turns: Turns,
+    hashes: Arc<Mutex<BTreeMap<Version, String>>>,
+}
+
+impl Importer {
+    /// One that rejects images beyond `limits`.
+    pub fn new(store: Arc<Store>, limits: Limits) -> Self {
+        Self {
+            store,
+            limits,
+            turns: Turns::default(),
+            hashes: Arc::default(),
+        }
+    }
+
+    /// The image in `file`, which the user `uid` opened. `name` is its name in lists.
+    ///
+    /// # Errors
+    /// The cause and the fix, as a clause.
+    pub async fn import(&self, file: File, uid: u32, name: &str) -> Result<Pulled, String> {
+        let this = self.clone();
+        let hashed = spawn_blocking(move || this.hash(&file, uid).map(|found| (file, found)));
+        let (file, (partition, hash)) = hashed.await.map_err(|error| error.to_string())??;
+        let turn = self.turns.take(&hash).await;
+        let (this, name) = (self.clone(), format!("sif:{name}"));
+        // It continues for the other tasks if this one is killed.
+        let kept = spawn_blocking(move || {
+            let _turn = turn;
+            this.keep((&file, partition), &hash, &name)
+        });
+        kept.await.map_err(|error| error.to_string())?
+    }
+
+    fn hashes(&self) -> MutexGuard<'_, BTreeMap<Version, String>> {
+        self.hashes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn hash(&self, file: &File, uid: u32) -> Result<(Range<u64>, String), String> {
+        let found = file.metadata().map_err(|error| error.to_string())?;
+        let partition = sif::root_partition(file, found.len())?;
+        if partition.end - partition.start > self.limits.bytes {
+            return Err(too_large(self.limits));
+        }
+        let changed = (found.ctime(), found.ctime_nsec());
+        let version = (uid, found.dev(), found.ino(), found.len(), changed);
+        if let Some(hash) = self.hashes().get(&version) {
+            return Ok((partition, hash.clone()));
+        }
+        let now = clock::date().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let hash = copy((file, partition.clone()), io::sink());
+        let hash = hash.map_err(|error| format!("it cannot be read: {error}"))?;
+        if now.saturating_sub(SETTLED).as_secs() > found.ctime().unsigned_abs() {
+            let mut hashes = self.hashes();
+            if hashes.len() >= HASHES_MAX {
+                hashes.clear();
+            }
+            hashes.insert(version, hash.clone());
+        }
+        Ok((partition, hash))
+    }
+
+    fn keep(&self, source: (&File, Range<u64>), hash: &str, name: &str) -> Result<Pulled, String> {
+        // Every user can list ids, and a registry image can name any layer by its chain. So the id
+        // does not reveal the chain.
+        let chain = format!("sif {hash}");
+        let id = digest_of(chain.as_bytes());
+        let pin = self.store.hold(&id);
+        if let Some(image) = self.store.find(&id)
+            && self
+                .store
+                .layer(&chain)
+                .is_some_and(|(layer, _)| image.layers == [layer])
+        {
+            return Ok(Pulled::new(image, pin));
+        }
+        let _pulling = self.store.pulling();
+        let (layer, bytes) = match self.store.layer(&chain) {
+            Some(layer) => layer,
+            None => {
+                let layer = self.store.begin_layer().map_err(not_stored)?;
+                let unpacked = self.unpack(source, hash, (&layer, &chain));
+                let bytes = unpacked.inspect_err(|_| self.store.drop_layer(&layer))?;
+                (layer, bytes)
+            }
+        };
+        let image = Image {
+            digest: id.clone(),
+            id,
+            names: Vec::new(),
+            layers: vec![layer],
+            process: Process::default(),
+            bytes,
+            // No pull from a registry is served with it.
+            pulled_with: Vec::new(),
+        };
+        let image = self.store.keep_image(image, name).map_err(not_stored)?;
+        Ok(Pulled::new(image, pin))
+    }
+
+    fn unpack(
+        &self,
+        source: (&File, Range<u64>),
+        hash: &str,
+        (layer, chain): (&str, &str),
+    ) -> Result<u64, String> {
+        let target = self.store.layers_dir().join(layer);
+        let (extraction, private) =
+            Extraction::begin(&target.with_extension("work")).map_err(not_stored)?;
+        // Otherwise the file's owner could store other contents under this hash.
+        if copy(source, private).map_err(not_stored)? != hash {
+            return Err("it changed while it was read; start the task again".to_owned());
+        }
+        let bytes = extraction.finish(&target, self.limits)?;
+        self.store
+            .keep_layer(layer, chain, bytes)
+            .map_err(not_stored)?;
+        Ok(bytes)
+    }
+}
+
+fn not_stored(error: io::Error) -> String {
+    format!("it cannot be stored: {error}; check the agent's free disk space")
+}
+
+/// Copies a part of a file, and returns its hash.
+fn copy((file, mut part): (&File, Range<u64>), mut to: impl Write) -> io::Result<String> {
+    let (mut hash, mut buffer) = (Context::new(&SHA256), vec![0; 1 << 20]);
+    while !part.is_empty() {
+        buffer.truncate(usize::try_from(part.end - part.start).unwrap_or(usize::MAX));
+        file.read_exact_at(&mut buffer, part.start)?;
+        hash.update(&buffer);
+        to.write_all(&buffer)?;
+        part.start += buffer.len() as u64;
+    }
+    Ok(hex(hash))
+}
