@@ -46,6 +46,7 @@ command -v java >/dev/null || need+=(default-jre-headless)
 command -v openssl >/dev/null || need+=(openssl)
 command -v qemu-system-x86_64 >/dev/null || need+=(qemu-system-x86)
 command -v busybox >/dev/null || need+=(busybox-static)
+command -v unsquashfs >/dev/null || need+=(squashfs-tools)
 command -v cpio >/dev/null || need+=(cpio)
 command -v strip >/dev/null || need+=(binutils)
 if [ ${#need[@]} -gt 0 ]; then

@@ -339,3 +339,99 @@ fn a_description_that_no_submit_file_makes_is_refused_by_the_queue() {
         assert!(queue.core.is_empty());
     }
 }
+
+#[test]
+fn image_files_are_transferred_and_directories_are_used_in_place() {
+    let directory = tempfile::tempdir().unwrap();
+    let here = directory.path().to_str().unwrap();
+    std::fs::create_dir_all(directory.path().join("lib/root")).unwrap();
+    let file = format!("{here}/lib/a.sif");
+    std::fs::write(&file, "").unwrap();
+    let read = |lines: &str| {
+        let text = format!("initialdir = {here}\nexecutable = /opt/tool\n{lines}\nqueue");
+        expand(&text).map(|mut jobs| jobs.clusters.remove(0).template)
+    };
+    let (sif, root) = ("container_image = lib/a.sif", format!("{here}/lib/root"));
+    for (lines, image, transfers, requires) in [
+        (sif, "./a.sif", true, "HasSIF"),
+        (
+            &format!("{sif}\ntransfer_input_files = lib/a.sif"),
+            "./a.sif",
+            true,
+            "HasSIF",
+        ),
+        (
+            &format!("{sif}\npreserve_relative_paths = true"),
+            "./lib/a.sif",
+            true,
+            "HasSIF",
+        ),
+        (
+            &format!("{sif}\ntransfer_container = false"),
+            &file,
+            false,
+            "HasSIF",
+        ),
+        (
+            &format!("{sif}\nshould_transfer_files = no"),
+            &file,
+            false,
+            "HasSIF",
+        ),
+        (
+            "container_image = lib/root/",
+            &root,
+            false,
+            "HasSandboxImage",
+        ),
+        (
+            "container_image = /cvmfs/x/y.sif",
+            "/cvmfs/x/y.sif",
+            false,
+            "HasSIF",
+        ),
+        (
+            "+SingularityImage = \"/site/el9\"",
+            "/site/el9",
+            false,
+            "HasSandboxImage",
+        ),
+        (
+            "+SingularityImage = \"./lib/a.sif\"",
+            "./a.sif",
+            true,
+            "HasSIF",
+        ),
+    ] {
+        let spec = read(lines).unwrap();
+        let container = spec.container.as_ref().unwrap();
+        assert_eq!(
+            (&*container.image, container.network()),
+            (image, "host"),
+            "{lines}"
+        );
+        assert_eq!(
+            (spec.requirements(), spec.transfer_executable),
+            (requires, Some(false))
+        );
+        let inputs = spec.transfer_input.unwrap_or_default().items;
+        assert_eq!(
+            inputs,
+            Vec::from_iter(transfers.then_some(&*file)),
+            "{lines}"
+        );
+    }
+    for (lines, fix) in [
+        ("container_image = b.sif", "transfer_container = false"),
+        ("+SingularityImage = strcat(\"a\", \"b\")", "double quotes"),
+    ] {
+        let error = read(lines).unwrap_err().to_string();
+        assert!(error.contains(fix), "{error}");
+    }
+}
+
+#[test]
+fn one_file_for_output_and_error_is_one_stream() {
+    let task = launched("docker_image = debian\noutput = both\nerror = both\nqueue");
+    assert_eq!(taken_apart(task).1.stderr_to_stdout, Some(true));
+}

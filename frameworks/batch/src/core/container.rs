@@ -92,6 +92,7 @@ pub(super) fn command(container: &JobContainer, program: Program, ports: &[u16])
         volumes,
         docker: Some(docker),
         network_infos: named.into_iter().collect(),
+        stderr_to_stdout: program.merges_stderr.then_some(true),
         stdin: program.stdin.map(|_| STDIN.to_owned()),
         ..Default::default()
     };

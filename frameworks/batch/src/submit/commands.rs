@@ -271,10 +271,6 @@ const NO_EFFECT: &[(&str, &str)] = &[
     ),
     ("stream_input", STREAM),
     (
-        "transfer_container",
-        "agents have images from registries by themselves",
-    ),
-    (
         "want_graceful_removal",
         "removed jobs get SIGTERM first, always",
     ),
@@ -367,12 +363,8 @@ pub fn is_attribute(name: &str) -> bool {
 /// What becomes of the command `name`, or of the attribute `MY.name`.
 pub fn judge(name: &str) -> Verdict {
     let name = name.to_ascii_lowercase();
-    if let Some(attribute) = name.strip_prefix("my.") {
-        return if attribute == "singularityimage" {
-            Verdict::NoEffect("no container is made; name an image with container_image")
-        } else {
-            Verdict::Custom
-        };
+    if name.starts_with("my.") {
+        return Verdict::Custom;
     }
     for command in Command::ALL {
         if command.names().contains(&name.as_str()) {

@@ -229,6 +229,7 @@ impl<'a> Builder<'a> {
         }
         spec.machine_macros = reader.macros.take_machine_macros().then_some(true);
         self.read_transfers(reader, &mut spec);
+        self.place_image(reader, &mut spec);
         spec
     }
 
@@ -290,7 +291,14 @@ impl<'a> Builder<'a> {
     fn read_program(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
         let if_needed = i32::from(FileTransfer::IfNeeded);
         spec.transfer_executable = reader.value(Command::TransferExecutable, boolean);
-        match reader.text(Command::Executable) {
+        let program = reader.text(Command::Executable);
+        if program
+            .as_deref()
+            .is_some_and(|path| container::holds(spec, path))
+        {
+            spec.transfer_executable.get_or_insert(false);
+        }
+        match program {
             Some(program) if spec.transfer_executable == Some(false) => {
                 spec.executable = Some(unquoted(&program).to_owned());
             }

@@ -77,7 +77,6 @@ impl Builder<'_> {
     }
 
     /// Decides whether an image file is transferred, and requires agents that can run it.
-    #[expect(dead_code, reason = "not called yet")]
     pub(super) fn place_image(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
         let Some(container) = &spec.container else {
             return;
@@ -223,6 +222,13 @@ impl Builder<'_> {
         let problem = format!("it needs an image; name one, for example `{example}`");
         reader.refuse(Command::Universe, &problem);
     }
+}
+
+/// Whether an executable is looked for in the job's SIF or directory image by default.
+pub(super) fn holds(spec: &JobSpec, executable: &str) -> bool {
+    let container = spec.container.as_ref();
+    container.is_some_and(|container| is_path(&container.image))
+        && unquoted(executable).starts_with('/')
 }
 
 fn names_by_command(reader: &mut Reader<'_, '_>) -> bool {
