@@ -115,8 +115,16 @@ fn number(rest: &str, at: usize) -> Result<(Token, usize), ParseError> {
     Ok((Token::Int(number), end))
 }
 
+/// Bytes as UTF-8, or else as Latin-1.
+fn decoded(bytes: Vec<u8>) -> String {
+    String::from_utf8(bytes)
+        .unwrap_or_else(|error| error.into_bytes().into_iter().map(char::from).collect())
+}
+
 fn quoted(rest: &str, quote: char, at: usize) -> Result<(Token, usize), ParseError> {
     let mut text = String::new();
+    // The bytes of consecutive octal escapes.
+    let mut bytes = Vec::new();
     let mut chars = rest.char_indices().skip(1).peekable();
     while let Some((here, c)) = chars.next() {
         if c == quote {
@@ -152,7 +160,12 @@ fn quoted(rest: &str, quote: char, at: usize) -> Result<(Token, usize), ParseErr
                     code = code * 8 + digit;
                     chars.next();
                 }
-                char::from_u32(code).unwrap_or_default()
+                bytes.extend(u8::try_from(code).ok());
+                let next = chars.peek().map_or("", |(at, _)| &rest[*at..]);
+                if !matches!(next.as_bytes(), [b'\\', b'0'..=b'7', ..]) {
+                    text.push_str(&decoded(std::mem::take(&mut bytes)));
+                }
+                continue;
             }
             other => other,
         });

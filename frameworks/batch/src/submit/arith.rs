@@ -3,6 +3,8 @@
 //! A small part of ClassAd expressions: integers, reals, `+ - * / %` and parentheses, with
 //! ClassAd's integer division. Anything else is "not a number" to the caller.
 
+use allotment_classads::{Ad, Expression, Surroundings, Value};
+
 /// A number as ClassAds have them.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Number {
@@ -44,6 +46,22 @@ pub fn evaluate(text: &str) -> Option<Number> {
     };
     let value = parser.sum()?;
     parser.rest.trim().is_empty().then_some(value)
+}
+
+/// The value of any ClassAd expression, with no attributes defined.
+pub fn constant(text: &str) -> Option<Value> {
+    let expression: Expression = text.parse().ok()?;
+    Some(expression.evaluate(&Ad::default(), None, &Surroundings::default()))
+}
+
+/// Like [`evaluate`], but also with ClassAd functions and comparisons.
+pub fn evaluate_any(text: &str) -> Option<Number> {
+    evaluate(text).or_else(|| match constant(text)? {
+        Value::Int(n) => Some(Number::Int(n)),
+        Value::Real(x) if x.is_finite() => Some(Number::Real(x)),
+        Value::Bool(is) => Some(Number::Int(is.into())),
+        _ => None,
+    })
 }
 
 struct Parser<'a> {

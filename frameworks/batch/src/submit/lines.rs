@@ -2,6 +2,9 @@
 
 use super::SubmitError;
 
+/// The line number of the items that stand on the line of `queue` itself.
+pub const QUEUE_LINE: usize = 0;
+
 /// `name = value`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assign {
@@ -24,7 +27,7 @@ pub enum Statement {
         line: usize,
         /// What follows the word; up to an opening `(` when `items` is there.
         arguments: String,
-        /// The lines between `(` and `)`, with their numbers.
+        /// The lines between `(` and `)`, with their numbers, or [`QUEUE_LINE`].
         items: Option<Vec<(usize, String)>>,
     },
     /// `if`, `elif`, `else` or `endif`.
@@ -81,7 +84,9 @@ impl Statement {
 
 /// Splits `text` into statements; a line that is none is an error in its place.
 pub fn read(text: &str) -> Vec<Result<Statement, SubmitError>> {
-    let mut lines = Lines::new(text);
+    // Classic Mac OS ends lines with a carriage return alone.
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let mut lines = Lines::new(&text);
     let mut statements = Vec::new();
     while let Some((number, line)) = lines.next_logical() {
         statements.push(match keyword(&line, "queue") {
@@ -170,27 +175,26 @@ fn queue(number: usize, rest: &str, lines: &mut Lines<'_>) -> Result<Statement, 
         })
     };
     if let Some(inner) = tail.strip_suffix(')') {
-        items.push((number, inner.trim().to_owned()));
+        items.push((QUEUE_LINE, inner.trim().to_owned()));
         return done(items);
     }
     if !tail.is_empty() {
-        items.push((number, tail.to_owned()));
+        items.push((QUEUE_LINE, tail.to_owned()));
     }
-    while let Some((at, line)) = lines.next_raw() {
-        let line = line.trim();
-        if line == ")" {
+    let closes = |line: &str| line.trim_start().starts_with(')');
+    let has_closing_line = lines.rest.clone().any(|(_, line)| closes(line));
+    while let Some((at, line)) = lines.next_logical() {
+        if closes(&line) {
             return done(items);
         }
-        if line.starts_with('#') {
-            continue;
-        }
         if let Some(last) = line.strip_suffix(')')
+            && !has_closing_line
             && !last.contains('(')
         {
             items.push((at, last.trim().to_owned()));
             return done(items);
         }
-        items.push((at, line.to_owned()));
+        items.push((at, line));
     }
     Err(SubmitError::new(
         number,
@@ -247,8 +251,7 @@ fn assignment(number: usize, line: &str, lines: &mut Lines<'_>) -> Result<Assign
             _ => (false, name),
         },
     };
-    let proper = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    if bare.is_empty() || !bare.chars().all(proper) {
+    if bare.is_empty() || !(is_name(bare) || bare.contains("$(")) {
         let problem = format!(
             "`{}` is no name; names are made of letters, digits, `_` and `.`",
             shorten(name)
@@ -264,6 +267,12 @@ fn assignment(number: usize, line: &str, lines: &mut Lines<'_>) -> Result<Assign
         },
         value,
     })
+}
+
+/// Whether a text has only the characters of a macro's name.
+pub(super) fn is_name(text: &str) -> bool {
+    text.chars()
+        .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'))
 }
 
 /// At most 60 characters of a line, for messages; control characters become spaces.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use super::SubmitError;
 use super::arith;
 use super::commands::{self, Verdict};
-use super::lines::{Assign, shorten};
+use super::lines::{Assign, is_name, shorten};
 use super::world::World;
 use crate::core::job::ALLOW_REVOCABLE;
 
@@ -42,6 +42,8 @@ pub struct Macros<'w> {
     /// What changes from job to job.
     live: BTreeMap<String, String>,
     cluster: u32,
+    /// The `$(Row)` of a list's first item, and its increment: a slice keeps the list's numbers.
+    rows: (usize, usize),
     live_used: Cell<bool>,
     tracking: columns::Tracking,
     /// How often the mark for the job's number was put in; `None`: the number itself is.
@@ -74,6 +76,7 @@ impl<'w> Macros<'w> {
             table: BTreeMap::new(),
             live: BTreeMap::new(),
             cluster: 0,
+            rows: (0, 1),
             live_used: Cell::new(false),
             tracking: columns::Tracking::default(),
             marks: Cell::new(None),
@@ -91,6 +94,14 @@ impl<'w> Macros<'w> {
     /// When it is a command that is not supported yet.
     pub fn assign(&mut self, assign: Assign) -> Result<(), SubmitError> {
         let Assign { line, name, value } = assign;
+        let name = self.expand(&name, line)?;
+        if name.is_empty() || !is_name(&name) {
+            let problem = format!(
+                "the name expands to `{}`; use letters, digits, `_` and `.`",
+                shorten(&name)
+            );
+            return Err(SubmitError::new(line, problem));
+        }
         match commands::judge(&name) {
             Verdict::Refused(instead) if !commands::is_harmless(&name, &value) => {
                 let name = name.replacen("MY.", "+", 1);
@@ -110,10 +121,9 @@ impl<'w> Macros<'w> {
         }
         let key = name.to_ascii_lowercase();
         // `A = $(A) more` adds to what A was.
-        let value = match self.table.get(&key) {
-            Some(old) => replace_self(&value, &key, &old.value),
-            None => value,
-        };
+        let old = self.table.get(&key).map(|old| old.value.clone());
+        let old = old.or_else(|| self.automatic(&key)).unwrap_or_default();
+        let value = replace_self(&value, &key, &old);
         if value.len() > EXPANSION_MAX {
             let problem = format!("`{name}` has grown beyond {EXPANSION_MAX} bytes; shorten it");
             return Err(SubmitError::new(line, problem));
@@ -131,15 +141,24 @@ impl<'w> Macros<'w> {
         Ok(())
     }
 
-    /// Whether a name was set, as `if defined NAME` asks.
+    /// Whether a name has a value that is not empty, as `if defined NAME` asks.
     pub fn knows(&self, name: &str) -> bool {
         let key = name.trim().to_ascii_lowercase();
-        !key.is_empty() && (self.table.contains_key(&key) || self.live.contains_key(&key))
+        let set = self.table.get(&key).map(|entry| &entry.value);
+        self.live
+            .get(&key)
+            .or(set)
+            .is_some_and(|value| !value.is_empty())
     }
 
     /// Whether `executable` was set since the last call.
     pub fn take_new_executable(&mut self) -> bool {
         std::mem::take(&mut self.new_executable)
+    }
+
+    /// Numbers the items of the next list from `first` on, in steps of `stride`.
+    pub(super) fn number_rows(&mut self, first: usize, stride: usize) {
+        self.rows = (first, stride);
     }
 
     /// Sets what changes from job to job.
@@ -157,6 +176,8 @@ impl<'w> Macros<'w> {
         for name in ["process", "procid"] {
             self.live.insert(name.to_owned(), proc.to_string());
         }
+        let (first, stride) = self.rows;
+        let row = row.saturating_mul(stride).saturating_add(first);
         for name in ["row", "itemindex"] {
             self.live.insert(name.to_owned(), row.to_string());
         }
@@ -308,20 +329,23 @@ impl<'w> Macros<'w> {
     }
 }
 
-/// `value` with `$(key)` replaced by `old`, whatever the case.
+/// `value` with `$(key)` and `$(key:default)` replaced by `old`, whatever the case.
 fn replace_self(value: &str, key: &str, old: &str) -> String {
     let mut out = String::new();
     let mut rest = value;
     while let Some(at) = rest.find("$(") {
         let after = rest.get(at + 2..).unwrap_or_default();
-        let itself = after.find(')').filter(|end| {
+        let inside = expand::parenthesized(&rest[at + 1..]);
+        let itself = inside.map(|(inside, _)| inside.len()).filter(|end| {
             let name = after.get(..*end).unwrap_or_default();
+            let name = name.split(':').next().unwrap_or_default();
             name.trim().eq_ignore_ascii_case(key)
         });
         match itself {
             Some(end) => {
                 out.push_str(rest.get(..at).unwrap_or_default());
-                out.push_str(old);
+                let default = after[..end].split_once(':').filter(|_| old.is_empty());
+                out.push_str(default.map_or(old, |(_, default)| default));
                 rest = after.get(end + 1..).unwrap_or_default();
             }
             None => {

@@ -1,11 +1,12 @@
 //! The forms of `queue`: how many jobs, over which items, under which names.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
 use super::SubmitError;
 use super::arith::{self, Number};
-use super::lines::shorten;
+use super::lines::{QUEUE_LINE, shorten};
 use super::macros::Macros;
 use super::world::{Kind, World};
 
@@ -28,7 +29,10 @@ struct Items {
 
 impl Items {
     /// As HTCondor reads item files: blank lines are none, `#` begins an item like any other.
-    fn lines(text: String) -> Self {
+    fn lines(mut text: String) -> Self {
+        if !text.contains('\n') {
+            text = text.replace('\r', "\n");
+        }
         let (mut spans, mut start) = (Vec::new(), 0);
         for line in text.split_inclusive('\n') {
             let end = start + line.trim_end().len();
@@ -98,6 +102,7 @@ pub fn plan(
     macros: &mut Macros<'_>,
     world: &dyn World,
 ) -> Result<Plan, SubmitError> {
+    macros.number_rows(0, 1);
     macros.set_live(0, 0, 0, 0, &[], &[]);
     let arguments = macros.expand(arguments, line)?;
     let fail = |problem: String| SubmitError::new(line, problem);
@@ -134,6 +139,8 @@ pub fn plan(
         Source::In => words(line, rest, items, macros)?.into(),
         Source::From => rows(line, rest, items, macros, world)?,
         Source::Matching(kind) => {
+            let on_one_line = |(_, text)| (QUEUE_LINE, text);
+            let items = items.map(|items| items.into_iter().map(on_one_line).collect());
             let patterns = words(line, rest, items, macros)?;
             matching(line, &patterns, kind, world)?.into()
         }
@@ -145,6 +152,8 @@ pub fn plan(
             super::JOBS_MAX
         )));
     }
+    let (first, stride) = slice.numbering(items.spans.len());
+    macros.number_rows(first, stride);
     items.spans = slice.apply(items.spans);
     Ok(Plan {
         count,
@@ -224,7 +233,7 @@ fn count(text: &str) -> Result<u32, String> {
     if text.is_empty() {
         return Ok(1);
     }
-    let Some(n) = arith::evaluate(text).and_then(Number::as_i64) else {
+    let Some(n) = arith::evaluate_any(text).and_then(Number::as_i64) else {
         return Err(format!(
             "`{}` is no number of jobs; write `queue N`, `queue x in (a, b)` or \
              `queue x from FILE`",
@@ -248,6 +257,16 @@ struct Slice {
 }
 
 impl Slice {
+    /// The index of the first item that it picks out of `len`, and the distance to the next.
+    fn numbering(self, len: usize) -> (usize, usize) {
+        let size = |n: i64| usize::try_from(n.unsigned_abs()).unwrap_or(usize::MAX);
+        let first = match self.start.unwrap_or(0) {
+            start @ ..0 => len.saturating_sub(size(start)),
+            start => size(start),
+        };
+        (first, size(self.step.unwrap_or(1)))
+    }
+
     fn apply<T>(self, items: Vec<T>) -> Vec<T> {
         let len = i64::try_from(items.len()).unwrap_or(i64::MAX);
         let at = |n: i64| if n < 0 { len.saturating_add(n) } else { n };
@@ -309,6 +328,22 @@ fn take_slice(rest: &str) -> Result<(Slice, &str), String> {
     Ok((slice, after.trim_start()))
 }
 
+/// The lines of a list. The line of `queue` is expanded before it is split; the macros in other
+/// items are expanded for each job.
+fn listed(
+    line: usize,
+    items: Option<Vec<(usize, String)>>,
+    macros: &Macros<'_>,
+) -> Result<Option<Vec<String>>, SubmitError> {
+    let expand = |(at, text): (usize, String)| match at {
+        QUEUE_LINE => macros.expand(&text, line),
+        _ => Ok(text),
+    };
+    items
+        .map(|items| items.into_iter().map(expand).collect())
+        .transpose()
+}
+
 /// Words between blanks and commas, from the line or from the list.
 fn words(
     line: usize,
@@ -317,9 +352,7 @@ fn words(
     macros: &Macros<'_>,
 ) -> Result<Vec<String>, SubmitError> {
     let mut out = Vec::new();
-    let lines = items.unwrap_or_else(|| vec![(line, rest.to_owned())]);
-    for (at, text) in lines {
-        let text = macros.expand(&text, at)?;
+    for text in listed(line, items, macros)?.unwrap_or_else(|| vec![rest.to_owned()]) {
         out.extend(
             text.split(|c: char| c == ',' || c.is_whitespace())
                 .filter(|word| !word.is_empty())
@@ -337,15 +370,12 @@ fn rows(
     macros: &Macros<'_>,
     world: &dyn World,
 ) -> Result<Items, SubmitError> {
-    if let Some(items) = items {
-        let mut out = Vec::new();
-        for (at, text) in items {
-            let text = macros.expand(&text, at)?;
-            if !text.trim().is_empty() {
-                out.push(text.trim().to_owned());
-            }
-        }
-        return Ok(out.into());
+    if let Some(rows) = listed(line, items, macros)? {
+        let rows = rows
+            .iter()
+            .map(|row| row.trim())
+            .filter(|row| !row.is_empty());
+        return Ok(rows.map(str::to_owned).collect::<Vec<_>>().into());
     }
     let name = rest.trim();
     if name.is_empty() {
@@ -395,8 +425,13 @@ fn matching(
     kind: Matching,
     world: &dyn World,
 ) -> Result<Vec<String>, SubmitError> {
-    let mut out = Vec::new();
+    let (mut out, mut seen) = (Vec::new(), BTreeSet::new());
     for pattern in patterns {
+        let (pattern, kind) = match pattern.strip_suffix('/') {
+            Some(_) if kind == Matching::Files => continue,
+            Some(pattern) => (pattern, Matching::Dirs),
+            None => (pattern.as_str(), kind),
+        };
         let mut found = Vec::new();
         walk(world, "", pattern, kind, &mut found).map_err(|error| {
             SubmitError::new(
@@ -406,7 +441,7 @@ fn matching(
         })?;
         found.sort();
         for name in found {
-            if !out.contains(&name) {
+            if seen.insert(name.clone()) {
                 out.push(name);
             }
         }

@@ -3,9 +3,9 @@
 use allotment_classads::{Ad, Expression, Surroundings, Value};
 
 use super::arith::{self, Number};
-use super::format::{format_int, format_real};
+use super::format::{format_int, format_real, format_text};
 use super::text::{Path, substr, unquote};
-use super::{DEPTH_MAX, EXPANSION_MAX, Macros, shorten};
+use super::{DEPTH_MAX, EXPANSION_MAX, Macros, is_name, shorten};
 use crate::submit::spec::{NODE, PROC};
 
 impl Macros<'_> {
@@ -101,11 +101,10 @@ impl Macros<'_> {
             Some((name, default)) => (name, Some(default)),
             None => (inside.as_str(), None),
         };
-        let proper = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-        if !name.chars().all(proper) {
+        if !is_name(name) {
             return Ok(None);
         }
-        let value = self.value(name, depth)?;
+        let value = self.value(name, depth)?.filter(|value| !value.is_empty());
         Ok(Some(
             value.unwrap_or_else(|| default.unwrap_or_default().to_owned()),
         ))
@@ -123,14 +122,29 @@ impl Macros<'_> {
             if let Some(shadowed) = self.table.get(&key) {
                 shadowed.used.set(true);
             }
+            if value.contains('$') {
+                return self.expand_at(value, depth + 1).map(Some);
+            }
             return Ok(Some(value.clone()));
         }
         if let Some(entry) = self.table.get(&key) {
             entry.used.set(true);
             return self.expand_at(&entry.value, depth + 1).map(Some);
         }
+        if key == "jobid" {
+            return self.expand_at("$(Cluster).$(Process)", depth + 1).map(Some);
+        }
+        Ok(self.automatic(&key))
+    }
+
+    /// The value of a macro that is defined unless the file defines it.
+    pub(super) fn automatic(&self, key: &str) -> Option<String> {
         let (year, month, day) = self.world.date();
-        Ok(match key.as_str() {
+        match key {
+            "arch" => Some(std::env::consts::ARCH.replace("x86", "X86")),
+            "opsys" => Some("LINUX".to_owned()),
+            "islinux" => Some("1".to_owned()),
+            "iswindows" => Some("0".to_owned()),
             "cluster" | "clusterid" => Some(self.cluster.to_string()),
             "node" if self.is_parallel.get() => Some(NODE.to_owned()),
             "dollar" => Some("$".to_owned()),
@@ -140,7 +154,7 @@ impl Macros<'_> {
             "month" => Some(format!("{month:02}")),
             "day" => Some(format!("{day:02}")),
             _ => None,
-        })
+        }
     }
 
     /// The value of a macro, or the text itself when no macro has its name.
@@ -154,6 +168,7 @@ impl Macros<'_> {
         let bad = |what: &str| format!("`${name}({})` {what}", shorten(inside));
         let parts: Vec<&str> = inside.split(',').collect();
         let first = parts.first().copied().unwrap_or_default();
+        let format = inside.split_once(',').map(|(_, format)| format);
         Ok(Some(match name {
             "ENV" => {
                 let inside = self.expand_at(inside, depth + 1)?;
@@ -170,9 +185,8 @@ impl Macros<'_> {
             }
             "INT" | "REAL" => {
                 let text = self.value_or_text(first, depth)?;
-                let number = arith::evaluate(&text)
+                let number = arith::evaluate_any(&text)
                     .ok_or_else(|| bad(&format!("is no number: {:?}", shorten(&text))))?;
-                let format = parts.get(1).map(|format| format.trim());
                 let shown = if name == "INT" {
                     number
                         .as_i64()
@@ -183,15 +197,17 @@ impl Macros<'_> {
                 shown.ok_or_else(|| bad("has a format that is not supported; use %d or %.2f"))?
             }
             "STRING" => {
-                if parts.len() > 1 {
-                    return Err(bad("has a format, which is not supported yet"));
-                }
                 let text = self.value_or_text(first, depth)?;
-                unquote(&text).to_owned()
+                let text = match arith::constant(&text) {
+                    Some(Value::Text(value)) => value.to_string(),
+                    _ => unquote(&text).to_owned(),
+                };
+                format_text(&text, format.unwrap_or("%s"))
+                    .ok_or_else(|| bad("has a format that is not supported; use %s or %-8s"))?
             }
             "CHOICE" => {
                 let index = self.value_or_text(first, depth)?;
-                let index = arith::evaluate(&index)
+                let index = arith::evaluate_any(&index)
                     .and_then(Number::as_i64)
                     .ok_or_else(|| bad(&format!("has the index {:?}", shorten(&index))))?;
                 let choices = self.choices(parts.get(1..).unwrap_or_default(), depth)?;
@@ -234,7 +250,11 @@ impl Macros<'_> {
                 low.saturating_add(at.saturating_mul(step)).to_string()
             }
             "SUBSTR" => {
-                let text = self.value_or_text(first, depth)?;
+                let text = if first.contains('$') {
+                    self.value_or_text(first, depth)?
+                } else {
+                    self.value(first.trim(), depth)?.unwrap_or_default()
+                };
                 let number = |at: usize| -> Result<Option<i64>, String> {
                     let Some(part) = parts.get(at) else {
                         return Ok(None);
@@ -258,14 +278,16 @@ impl Macros<'_> {
                 }
             }
             _ if name.starts_with('F')
-                && name.chars().skip(1).all(|c| "fpduwnxbqa".contains(c)) =>
+                && name
+                    .chars()
+                    .skip(1)
+                    .all(|c| "fpduwnxbqa".contains(c.to_ascii_lowercase())) =>
             {
-                let key = self.expand_at(first.trim(), depth + 1)?;
-                let text = self.value(&key, depth)?.unwrap_or_default();
-                self.path_parts(name.get(1..).unwrap_or_default(), &text)
+                let text = self.value_or_text(first, depth)?;
+                self.path_parts(&name[1..].to_ascii_lowercase(), &text)
             }
             "EVAL" => {
-                let text = self.expand_at(inside, depth + 1)?;
+                let text = self.value_or_text(inside, depth)?;
                 let expression = text.parse::<Expression>();
                 let expression = expression.map_err(|error| bad(&error.to_string()))?;
                 match expression.evaluate(&Ad::default(), None, &Surroundings::default()) {
@@ -283,7 +305,8 @@ impl Macros<'_> {
             let name = self.expand_at(one.trim(), depth + 1)?;
             if let Some(list) = self.value(&name, depth)? {
                 return Ok(list
-                    .split(|c: char| c == ',' || c.is_whitespace())
+                    .split(',')
+                    .map(str::trim)
                     .filter(|item| !item.is_empty())
                     .map(str::to_owned)
                     .collect());
@@ -313,18 +336,26 @@ impl Macros<'_> {
         if !any {
             out.push_str(&text);
         } else {
-            if letters.contains('p') {
-                out.push_str(path.folder);
-            } else if letters.contains('d') {
-                let trimmed = path.folder.strip_suffix('/').unwrap_or(path.folder);
-                let last = trimmed.rfind('/').map_or(0, |at| at + 1);
-                out.push_str(path.folder.get(last..).unwrap_or_default());
+            let has_folder = letters.contains(['p', 'd']);
+            match letters.matches('d').count() {
+                0 if has_folder => out.push_str(path.folder),
+                0 => {}
+                n => {
+                    let slash = path.folder.rmatch_indices('/').nth(n);
+                    out.push_str(&path.folder[slash.map_or(0, |(at, _)| at + 1)..]);
+                }
             }
-            if letters.contains('n') {
+            let has_name = letters.contains('n') || (has_folder && letters.contains('x'));
+            if has_name {
                 out.push_str(path.name);
             }
             if letters.contains('x') {
-                out.push_str(path.extension);
+                let is_bare = letters.contains('b') && !has_name;
+                out.push_str(if is_bare {
+                    path.extension.trim_start_matches('.')
+                } else {
+                    path.extension
+                });
             }
         }
         if letters.contains('b') && out.len() > 1 && out.ends_with('/') {
@@ -345,7 +376,7 @@ impl Macros<'_> {
 }
 
 /// What stands in the parentheses that `text` begins with, and what follows them.
-fn parenthesized(text: &str) -> Option<(&str, &str)> {
+pub(super) fn parenthesized(text: &str) -> Option<(&str, &str)> {
     let inner = text.strip_prefix('(')?;
     let mut open = 0usize;
     for (at, c) in inner.char_indices() {
