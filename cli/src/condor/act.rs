@@ -75,7 +75,7 @@ pub(super) async fn run(ctx: &Context, tool: Tool, words: &Words) -> anyhow::Res
         tool,
         changes,
         names,
-        reason: words.value("reason").map(str::to_owned),
+        reason: Some(reason(tool, words)),
         all_done: true,
         is_relative: tool == Tool::Prio && !words.has("p"),
         is_forced: words.has("forcex"),
@@ -125,6 +125,18 @@ pub(super) async fn run(ctx: &Context, tool: Tool, words: &Words) -> anyhow::Res
         act.on(&mut batch, selection, &whose).await?;
     }
     Ok(act.code())
+}
+
+/// The reason as HTCondor records it.
+fn reason(tool: Tool, words: &Words) -> String {
+    let via = match tool {
+        Tool::Hold => "via condor_hold",
+        Tool::Release => "via condor_release",
+        Tool::Vacate => "via condor_vacate_job",
+        _ => "via condor_rm",
+    };
+    let reason = words.value("reason").unwrap_or(via);
+    format!("{reason} (by user {})", crate::roles::user())
 }
 
 struct Act {
@@ -208,7 +220,7 @@ impl Act {
             output::error_bytes(fails(whose).as_bytes());
             return Ok(());
         }
-        if self.tool == Tool::Qedit {
+        if matches!(self.tool, Tool::Qedit | Tool::Prio) {
             return self.names.iter().try_for_each(|name| {
                 output::line(&format!(
                     "Set attribute \"{name}\" for {matched} matching jobs."

@@ -58,7 +58,7 @@ fn what_becomes_of_a_run_is_for_the_submitter_to_say() {
             "on_exit_remove = ExitCode == 0",
             &[(1, "idle"), (0, "gone")],
         ),
-        ("on_exit_remove = Nobody == 0", &[(0, "held")]),
+        ("on_exit_remove = Nobody == 0", &[(0, "gone")]),
         (
             "max_retries = 1\non_exit_remove = ExitCode == 5",
             &[(1, "idle"), (1, "gone")],

@@ -103,7 +103,7 @@ fn any_values_give_the_same_jobs() {
         "arguments = $(x) $(y)",
         "arguments = \"$(y)$(x) '$(y)'\"",
         "environment = \"A='$(x)' B='$(y)'\"",
-        "arguments = $Fnx(y) $Fp(x) $(y:none)\n+Y = $(y)",
+        "arguments = $Fnx(y) $Fp(x) $(y:none)\n+Y = \"$(y).\"",
     ]
     .into_iter()
     .enumerate()

@@ -3,6 +3,7 @@
 use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use prost::Message as _;
 
+use super::event_log::Event;
 use super::job::{JobKey, State};
 use super::plugins::scheme;
 use super::submit::{check_length, check_spec};
@@ -151,8 +152,12 @@ impl Core {
         }
         let (mut changed, mut unchanged) = (0, 0);
         for key in keys {
+            let priority = self.jobs.get(&key).map(|job| job.priority);
             if self.edit(key, &changes) {
                 changed += 1;
+                if let Some((from, to)) = priority.zip(changes.priority) {
+                    self.log(self.now, key, Event::PriorityChanged { from, to });
+                }
             } else {
                 unchanged += 1;
             }

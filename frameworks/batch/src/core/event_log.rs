@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use allotment_types::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::job::{Exit, JobKey};
+use super::job::{Exit, JobKey, Size};
 use super::kept::Access;
 use super::{Core, Record};
 
@@ -62,6 +62,8 @@ pub enum Event<'a> {
     },
     /// 005.
     Terminated {
+        /// What it requested.
+        size: Size,
         /// How.
         exit: Exit,
         /// Bytes of output transferred.
@@ -102,6 +104,13 @@ pub enum Event<'a> {
         name: &'a str,
         /// Its expression.
         value: &'a str,
+    },
+    /// 033: a user changed its priority.
+    PriorityChanged {
+        /// The old one.
+        from: i32,
+        /// The new one.
+        to: i32,
     },
     /// 035: a cluster with late materialization.
     ClusterSubmitted {
@@ -211,7 +220,7 @@ pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, even
         Event::Released { .. } => 13,
         Event::Memory { .. } => 6,
         Event::Generic { .. } => 8,
-        Event::AttributeSet { .. } => 33,
+        Event::AttributeSet { .. } | Event::PriorityChanged { .. } => 33,
         Event::ClusterSubmitted { .. } => 35,
         Event::ClusterRemoved { .. } => 36,
         Event::FactoryPaused { .. } => 37,
@@ -284,9 +293,10 @@ pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, even
             let _infallible = writeln!(out, "Node {node} terminated.");
             terminated(out, "Node", exit, 0);
         }
-        Event::Terminated { exit, sent } => {
+        Event::Terminated { size, exit, sent } => {
             out.push_str("Job terminated.\n");
             terminated(out, "Job", exit, sent);
+            resources(out, size, exit);
         }
         Event::Aborted { reason } => {
             let _infallible = writeln!(out, "Job was aborted.\n\t{}", line(reason));
@@ -319,6 +329,9 @@ pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, even
         Event::AttributeSet { name, value } => {
             let (name, value) = (line(name), line(value));
             let _infallible = writeln!(out, "Setting job attribute {name} to {value}");
+        }
+        Event::PriorityChanged { from, to } => {
+            let _infallible = writeln!(out, "Changing job attribute JobPrio from {from} to {to}");
         }
         Event::ClusterSubmitted { host } => {
             let _infallible = writeln!(out, "Cluster submitted from host: <{}>", line(host));
@@ -367,6 +380,24 @@ fn terminated(out: &mut String, who: &str, exit: Exit, sent: u64) {
         "Total Bytes Received",
     ] {
         bytes(out, sent, &[&format!("{what} By {who}")]);
+    }
+}
+
+/// The table from which users read how much memory to request.
+fn resources(out: &mut String, size: Size, exit: Exit) {
+    use std::fmt::Write as _;
+    out.push_str("\tPartitionable Resources :    Usage  Request Allocated \n");
+    let memory = exit.max_rss_bytes.div_ceil(1 << 20).to_string();
+    for (name, used, request) in [
+        ("Cpus", "", size.cpus_milli.div_ceil(1000)),
+        ("Disk (KB)", "", size.disk_mib * 1024),
+        ("GPUs", "", size.gpus),
+        ("Memory (MB)", &memory, size.memory_mib),
+    ] {
+        let _infallible = writeln!(
+            out,
+            "\t   {name:<20} : {used:>8} {request:>8} {request:>9} "
+        );
     }
 }
 

@@ -484,7 +484,7 @@ impl Core {
         };
         job.completions = job.completions.saturating_add(1);
         job.exit = Some(exit);
-        let completions = job.completions;
+        let (completions, size) = (job.completions, job.size);
         let verdict = self.on_exit(now, key, &spec, (exit, success));
         if let Verdict::Hold(code, subcode, reason) = verdict {
             self.hold_ended(now, key, code, subcode, &reason);
@@ -505,6 +505,7 @@ impl Core {
             self.make_idle(now, key, Some(reason.into()));
         } else {
             let event = Event::Terminated {
+                size,
                 exit,
                 sent: ending.sent,
             };

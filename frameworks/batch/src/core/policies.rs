@@ -22,7 +22,6 @@ const AT_ONCE: usize = 2000;
 /// HTCondor's HoldReasonCodes.
 const BY_USER: u32 = 1;
 const BY_POLICY: u32 = 3;
-const UNDECIDED: u32 = 5;
 const JOB_TOO_LONG: u32 = 46;
 const RUN_TOO_LONG: u32 = 47;
 
@@ -94,15 +93,6 @@ impl Judge<'_> {
         let subcode = self.number(&format!("{name}SubCode")).unwrap_or(0);
         Verdict::Hold(BY_POLICY, subcode, reason)
     }
-
-    fn undecided(&self, name: &str) -> Verdict {
-        let said = said(self.spec, name).unwrap_or_default();
-        let reason = format!(
-            "the job's {name} expression `{said}` is neither true nor false; `allot job rm` it and \
-             submit it with another one"
-        );
-        Verdict::Hold(UNDECIDED, 0, reason)
-    }
 }
 
 /// Whether the submitter wants to find a job in the queue after its end.
@@ -160,17 +150,15 @@ impl Core {
         // Its run is over, and it has not left the queue.
         let running = Expression::Literal(Value::Int(job_ad::status("running")));
         judge.ad.insert("JobStatus", running);
-        match judge.worth("OnExitHold").map(|value| value.as_bool()) {
-            Some(Some(true)) => return judge.held_by("OnExitHold"),
-            Some(None) => return judge.undecided("OnExitHold"),
-            Some(Some(false)) | None => {}
+        if judge.holds("OnExitHold") {
+            return judge.held_by("OnExitHold");
         }
         match judge.worth("OnExitRemove").map(|value| value.as_bool()) {
             Some(Some(true)) => Verdict::Leave,
             None => by_retries,
             Some(_) if retries.is_some() => by_retries,
             Some(Some(false)) => Verdict::Again,
-            Some(None) => judge.undecided("OnExitRemove"),
+            Some(None) => Verdict::Leave,
         }
     }
 

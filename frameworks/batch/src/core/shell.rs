@@ -23,6 +23,14 @@ const SHORTEN: &str = "{ _condor_links=${_CONDOR_LINK%/*}; \
     case $_CONDOR_LINK in *00) /usr/bin/find $_condor_links -maxdepth 1 -xtype l -delete;; esac; \
     fi; } 2> /dev/null; unset _CONDOR_LINK; ";
 
+/// A missing interpreter would otherwise look like the job's own exit code 127.
+const INTERPRETER: &str = "{ read -r _a _b _c < \"$0\"; } 2> /dev/null; \
+    case $_a in '#!'*) _a=${_a#??}; [ -x \"${_a:=$_b}\" ] || fail interpreter \"$_a\";; esac; ";
+
+fn is_system_tool(path: &str) -> bool {
+    path.starts_with("/bin/") || path.starts_with("/usr/bin/")
+}
+
 /// What the shell does besides what the [`Program`] says.
 pub(super) struct Setup<'a> {
     pub(super) has_inputs: bool,
@@ -48,9 +56,7 @@ pub(super) fn command(
         // Not worth a process for a tool of the system that is given nothing to run.
         let is_bare = program.arguments.is_empty()
             && program.stdin.is_none()
-            && ["/bin/", "/usr/bin/"]
-                .iter()
-                .any(|folder| program.path.starts_with(folder));
+            && is_system_tool(&program.path);
         if !is_bare && env.get("TMPDIR") == env.get("_CONDOR_SCRATCH_DIR") {
             script.push_str(SHORTEN);
             env.insert("_CONDOR_LINK".to_owned(), setup.link.to_owned());
@@ -100,6 +106,9 @@ pub(super) fn command(
         Some(_) => ("[ -x \"$0\" ]", "$0"),
         None => ("command -v \"$0\" > /dev/null", "$0"),
     };
+    if program.path.contains('/') && !is_system_tool(&program.path) {
+        script += INTERPRETER;
+    }
     let script = format!(
         "_condor_dir=$PWD; fail() {{ e=2; [ -e \"$2\" ] && e=13; : > \"$_condor_dir/{FAILED}$1_$e\"; \
          exit 1; }}; {script}{check} || fail program \"$0\"; exec \"{path}\" \"$@\""
@@ -127,6 +136,7 @@ pub(super) fn hold_for((step, errno): (&str, u32), spec: &JobSpec, host: &str) -
         "input" => (8, "read the input file", spec.input()),
         "output" => (7, "write the output file", spec.output()),
         "error" => (7, "write the error file", spec.error()),
+        "interpreter" => (6, "execute the interpreter (`#!`) of", spec.executable()),
         _ => (6, "execute", spec.executable()),
     };
     let why = match errno {

@@ -164,17 +164,6 @@ impl Core {
         for proc in procs {
             let key = JobKey { cluster: id, proc };
             self.log(now, key, Event::Submitted { host, node });
-            if let Some(job) = self.jobs.get(&key)
-                && let Some((code, subcode)) = job.hold()
-            {
-                let reason = job.reason.clone().unwrap_or_default();
-                let held = Event::Held {
-                    reason: &reason,
-                    code,
-                    subcode,
-                };
-                self.log(now, key, held);
-            }
         }
     }
 }

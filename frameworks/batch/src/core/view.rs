@@ -219,6 +219,9 @@ impl Core {
                 value: value.to_string(),
             })
         };
+        if spec::is_late(&cluster.template) {
+            tell("TotalSubmitProcs", Value::Int(cluster.total.into()));
+        }
         if job.holds > 0 {
             tell("NumHolds", Value::Int(job.holds.into()));
         }

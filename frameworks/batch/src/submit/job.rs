@@ -181,6 +181,17 @@ impl<'a> Builder<'a> {
             );
             is_part.map_err(|problem| reader.refuse_as(&[&shown, &key], &problem)) == Ok(false)
         });
+        for (name, value) in &attributes {
+            // HTCondor's old syntax keeps backslashes, and macros of the machine come later.
+            let value = crate::table::fill(value, &["0"; crate::table::MARKS_MAX]);
+            if !value.contains(['\\', '$'])
+                && let Err(problem) = expression(&value, &[])
+            {
+                let key = format!("my.{}", name.to_ascii_lowercase());
+                let problem = format!("{problem}; text needs double quotes");
+                reader.refuse_as(&[&format!("+{name}"), &key], &problem);
+            }
+        }
         if parts != JobSpec::default() {
             spec = crate::core::edits::applied(&spec, &parts);
         }
@@ -284,6 +295,22 @@ impl<'a> Builder<'a> {
             spec.transfer_input = Some(StringList { items });
         }
         spec.transfer_output = reader.value(Command::TransferOutput, in_sandbox);
+        for (command, list) in [
+            (Command::TransferInput, &spec.transfer_input),
+            (Command::TransferOutput, &spec.transfer_output),
+        ] {
+            let mut paths = list.iter().flat_map(|list| &list.items).peekable();
+            if paths.peek().is_some() && spec.file_transfer() == FileTransfer::No {
+                let problem = "should_transfer_files = NO transfers nothing; remove one of the two";
+                reader.refuse(command, problem);
+            }
+            if paths.any(|path| matches!(path.rsplit('/').next(), Some("stdout" | "stderr"))) {
+                self.warn(
+                    "at the top of a sandbox, `stdout` and `stderr` are the job's standard output \
+                     and error; give your own files other names",
+                );
+            }
+        }
         spec.initial_dir = Some(folder);
     }
 
