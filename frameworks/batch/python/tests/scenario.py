@@ -121,7 +121,7 @@ class Scenario:
         since = self.classad.ExprTree(f"{mine} && ProcId == {order[2]}")
         yield "since", [ad["ProcId"] for ad in self.schedd.history(mine, ["ProcId"], since=since)] == order[:2]
         yield "match", len(list(self.schedd.history(mine, ["ProcId"], match=1)))
-        yield "events", self.events("jobs.log", "ReturnValue", "TerminatedNormally")
+        yield "events", self.events("jobs.log", "ReturnValue", "TerminatedNormally", "RequestMemory")
 
     def events(self, path, *names):
         skipped = (self.htcondor.JobEventType.IMAGE_SIZE, self.htcondor.JobEventType.FILE_TRANSFER)

@@ -25,6 +25,7 @@ _BYTES = [
     for way in ("Sent", "Received")
 ]
 _ENDING = [_SIGNAL, _RETURN, *_USAGE, *_BYTES]
+_RESOURCE = re.compile(r"(?m)^\t   (\w+)(?: \(\w+\))? +: +(?:(\d+) +)?(\d+) +(\d+) *$")
 _REASON = r"\A.*\n\t(?P<Reason>.*)"
 _HOST = r"on host: (?P<ExecuteHost>.*)"
 _NODE = r"\ANode (?P<Node>\d+)"
@@ -47,6 +48,10 @@ _EVENTS = {
     JobEventType.JOB_RELEASED: ("JobReleaseEvent", [_REASON]),
     JobEventType.NODE_EXECUTE: ("NodeExecuteEvent", [_NODE, _HOST]),
     JobEventType.NODE_TERMINATED: ("NodeTerminatedEvent", [_NODE, *_ENDING]),
+    JobEventType.ATTRIBUTE_UPDATE: (
+        "AttributeUpdateEvent",
+        [r"job attribute (?P<Attribute>\S+) (?:from .*? )?to (?P<Value>.*)"],
+    ),
     JobEventType.CLUSTER_SUBMIT: ("ClusterSubmitEvent", [r"from host: (?P<SubmitHost>.*)"]),
     JobEventType.CLUSTER_REMOVE: ("ClusterRemoveEvent", []),
 }
@@ -77,6 +82,8 @@ class JobEvent(Names[Any]):
                 self[name] = int(text) if name in _INTEGERS else float(text) if name.endswith("Bytes") else text
         if _RETURN in patterns:
             self["TerminatedNormally"] = "ReturnValue" in self
+        for name, *amounts in _RESOURCE.findall(body):
+            self.update({key: int(n) for key, n in zip([f"{name}Usage", f"Request{name}", name], amounts) if n})
         if self.type == JobEventType.JOB_EVICTED:
             self["Checkpointed"] = "(1) Job was checkpointed" in body
             self["TerminatedAndRequeued"] = "Job terminated and was requeued" in body
