@@ -70,6 +70,7 @@ Architecture: $arch
 Maintainer: The Allotment authors <allotment@localhost>
 Section: admin
 Priority: optional
+Recommends: squashfs-tools
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
 Description: Many frameworks, one cluster
  A two-level scheduler in the style of Apache Mesos, with frameworks that take

@@ -365,7 +365,12 @@ fn settings(
     let environment = detect::environment();
     if !attributes.has(Config::PLATFORM_ATTRIBUTE) {
         let path = environment.iter().find(|(name, _)| name == "PATH");
-        let platform = platform::describe(path.map_or("", |(_, path)| path));
+        let runs_images = if nix::unistd::geteuid().is_root() {
+            containerizer.isolation.contains(&Isolator::FilesystemLinux)
+        } else {
+            config.launcher.gives_images().is_ok()
+        };
+        let platform = platform::describe(path.map_or("", |(_, path)| path), runs_images);
         attributes.push_text(Config::PLATFORM_ATTRIBUTE, &platform);
     }
     Settings {

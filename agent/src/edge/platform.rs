@@ -1,8 +1,8 @@
 //! The value of the attribute [`Config::PLATFORM_ATTRIBUTE`](crate::Config::PLATFORM_ATTRIBUTE): the
 //! host's processor, distribution and software as `key=value` pairs between commas.
 //!
-//! It is one attribute because every offer repeats it. Detection reads a few files and starts no
-//! program.
+//! It is one attribute because every offer repeats it. Detection reads a few files and does not
+//! start Java.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -25,7 +25,7 @@ const FLAGS: &str = "ssse3 sse4_1 sse4_2 avx avx2 avx512f avx512dq avx512_vnni";
 const VALUE_CHARS_MAX: usize = 80;
 
 /// Describes this host, whose tasks get the search path `path`.
-pub(super) fn describe(path: &str) -> String {
+pub(super) fn describe(path: &str, runs_images: bool) -> String {
     let arch = std::env::consts::ARCH;
     let mut facts = vec![("arch", arch.to_owned())];
     facts.extend(distribution(Path::new("/")).map(|name| ("os", name)));
@@ -33,8 +33,12 @@ pub(super) fn describe(path: &str) -> String {
         facts.extend(cpu_flags().iter().flat_map(|flags| processor(flags)));
     }
     facts.extend(find(path, "java").iter().flat_map(|program| java(program)));
-    let has_sif = find(path, UNSQUASHFS).is_some();
-    facts.push(("images", if has_sif { "dir sif" } else { "dir" }.to_owned()));
+    let formats = match (runs_images, find(path, UNSQUASHFS)) {
+        (false, _) => "",
+        (true, None) => "dir",
+        (true, Some(_)) => "dir sif",
+    };
+    facts.push(("images", formats.to_owned()));
     let pairs = facts.iter().map(|(key, value)| {
         let value = value.chars().filter(|c| *c != ',' && !c.is_control());
         format!("{key}={}", String::from_iter(value.take(VALUE_CHARS_MAX)))
@@ -164,7 +168,7 @@ mod tests {
             ("release", release),
             ("a/b/c/java", ""),
         ]);
-        let with = |directory| describe(root.path().join(directory).to_str().unwrap());
+        let with = |directory| describe(root.path().join(directory).to_str().unwrap(), true);
         assert!(with("jre/bin").ends_with(",java=1.8.0_412,jvm=Red Hat Inc.,images=dir"));
         assert!(with("a/b/c").ends_with(",java=,images=dir"));
         assert!(!with("none").contains("java"));

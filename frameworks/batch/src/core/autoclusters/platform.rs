@@ -37,25 +37,22 @@ pub(in crate::core) fn describe(
     // Older agents do not report theirs.
     set_text(ad, "Arch", arch(std::env::consts::ARCH));
     set_text(ad, "FileSystemDomain", hostname);
-    let runs_images = reported("isolation").map(|isolators| {
-        isolators.contains("filesystem/linux")
-            || isolators.split(',').any(|one| one.trim() == "namespaces")
-    });
-    if let Some(runs_images) = runs_images {
-        for name in ["HasDocker", "HasContainer", "HasDockerURL"] {
-            set(ad, name, Value::Bool(runs_images));
-        }
+    // Older agents report only their isolators.
+    if let Some(isolators) = reported("isolation") {
+        let runs_images = isolators.contains("filesystem/linux")
+            || isolators.split(',').any(|one| one.trim() == "namespaces");
+        add_registry_images(ad, runs_images);
     }
     let facts = reported(PLATFORM).unwrap_or_default().split(',');
     for (key, value) in facts.filter_map(|fact| fact.split_once('=')) {
-        add_fact(ad, key, value, runs_images == Some(true));
+        add_fact(ad, key, value);
     }
     for (name, value) in attributes.into_iter().filter(|(name, _)| name != PLATFORM) {
         set(ad, &name, value);
     }
 }
 
-fn add_fact(ad: &mut Ad, key: &str, value: &str, runs_images: bool) {
+fn add_fact(ad: &mut Ad, key: &str, value: &str) {
     match key {
         "arch" => set_text(ad, "Arch", arch(value)),
         "os" => add_distribution(ad, value),
@@ -68,17 +65,24 @@ fn add_fact(ad: &mut Ad, key: &str, value: &str, runs_images: bool) {
         "java" => add_java(ad, value),
         "jvm" => set_text(ad, "JavaVendor", value),
         "images" => {
+            add_registry_images(ad, !value.is_empty());
             for (name, kind) in [
                 ("HasSingularity", "dir"),
                 ("HasSandboxImage", "dir"),
                 ("HasSIF", "sif"),
             ] {
-                let has = runs_images && value.split(' ').any(|one| one == kind);
+                let has = value.split(' ').any(|one| one == kind);
                 set(ad, name, Value::Bool(has));
             }
         }
         // From a newer agent.
         _ => {}
+    }
+}
+
+fn add_registry_images(ad: &mut Ad, runs_images: bool) {
+    for name in ["HasDocker", "HasContainer", "HasDockerURL"] {
+        set(ad, name, Value::Bool(runs_images));
     }
 }
 
@@ -182,15 +186,12 @@ mod tests {
     fn processor_and_software_are_the_agents() {
         let arm = [
             (PLATFORM, "arch=aarch64,java=1.8.0_412,new=1,images=dir"),
-            ("isolation", "namespaces"),
+            ("isolation", "none"),
         ];
         let names =
             "Arch Microarch has_avx2 HasJava JavaSpecificationVersion HasSandboxImage HasSIF";
         assert_eq!(values(&arm, names), "aarch64 - - true 1.8 true false");
-        let intel = [(
-            PLATFORM,
-            "arch=x86_64,level=3,flags=avx avx2,images=dir sif",
-        )];
+        let intel = [(PLATFORM, "arch=x86_64,level=3,flags=avx avx2,images=")];
         assert_eq!(
             values(&intel, names),
             "X86_64 x86_64-v3 true - - false false"
