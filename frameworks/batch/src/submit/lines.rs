@@ -175,7 +175,7 @@ fn queue(number: usize, rest: &str, lines: &mut Lines<'_>) -> Result<Statement, 
         })
     };
     if let Some(inner) = tail.strip_suffix(')') {
-        items.push((QUEUE_LINE, inner.trim().to_owned()));
+        items.extend((!inner.is_empty()).then(|| (QUEUE_LINE, inner.trim().to_owned())));
         return done(items);
     }
     if !tail.is_empty() {
@@ -183,7 +183,7 @@ fn queue(number: usize, rest: &str, lines: &mut Lines<'_>) -> Result<Statement, 
     }
     let closes = |line: &str| line.trim_start().starts_with(')');
     let has_closing_line = lines.rest.clone().any(|(_, line)| closes(line));
-    while let Some((at, line)) = lines.next_logical() {
+    while let Some((at, line)) = lines.next_item() {
         if closes(&line) {
             return done(items);
         }
@@ -208,7 +208,7 @@ fn opening(rest: &str) -> Option<usize> {
     let mut before = None;
     for (at, c) in rest.char_indices() {
         if c == '(' && before != Some('$') {
-            let head = rest.get(..at)?.to_ascii_lowercase();
+            let head = rest.get(..at)?;
             let words = ["in", "from", "matching", "files", "dirs", "any"];
             let bare = head.trim_end();
             let bare = if bare.ends_with(']') {
@@ -216,8 +216,12 @@ fn opening(rest: &str) -> Option<usize> {
             } else {
                 bare
             };
-            let last = bare.rsplit(|c: char| c.is_whitespace()).next()?;
-            return words.contains(&last).then_some(at);
+            let last = bare
+                .rsplit(|c: char| c.is_whitespace() || c == '(')
+                .next()?;
+            if words.iter().any(|word| word.eq_ignore_ascii_case(last)) {
+                return Some(at);
+            }
         }
         before = Some(c);
     }
@@ -316,10 +320,15 @@ impl<'a> Lines<'a> {
 
     /// The next line that says something, with its continuations.
     fn next_logical(&mut self) -> Option<(usize, String)> {
+        std::iter::from_fn(|| self.next_item()).find(|(_, line)| !line.is_empty())
+    }
+
+    /// The next line that is not a comment, with its continuations. It may be blank.
+    fn next_item(&mut self) -> Option<(usize, String)> {
         loop {
             let (number, line) = self.next_raw()?;
             let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
+            if line.starts_with('#') {
                 continue;
             }
             let mut whole = line.to_owned();
@@ -336,10 +345,7 @@ impl<'a> Lines<'a> {
                 }
                 whole.push_str(more);
             }
-            let whole = whole.trim();
-            if !whole.is_empty() {
-                return Some((number, whole.to_owned()));
-            }
+            return Some((number, whole.trim().to_owned()));
         }
     }
 }

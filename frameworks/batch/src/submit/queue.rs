@@ -28,7 +28,7 @@ struct Items {
 }
 
 impl Items {
-    /// As HTCondor reads item files: blank lines are none, `#` begins an item like any other.
+    /// As HTCondor reads item files: every line is an item, even if it is blank or begins with `#`.
     fn lines(mut text: String) -> Self {
         if !text.contains('\n') {
             text = text.replace('\r', "\n");
@@ -36,10 +36,7 @@ impl Items {
         let (mut spans, mut start) = (Vec::new(), 0);
         for line in text.split_inclusive('\n') {
             let end = start + line.trim_end().len();
-            let length = line.trim().len();
-            if length > 0 {
-                spans.push(end - length..end);
-            }
+            spans.push(end - line.trim().len()..end);
             start += line.len();
         }
         Self { text, spans }
@@ -134,7 +131,10 @@ pub fn plan(
     if variables.is_empty() {
         variables.push("Item".to_owned());
     }
-    let (slice, rest) = take_slice(rest).map_err(fail)?;
+    let (slice, rest) = match source {
+        Source::Matching(_) if is_character_class(rest) => (Slice::default(), rest),
+        _ => take_slice(rest).map_err(fail)?,
+    };
     let mut items: Items = match source {
         Source::In => words(line, rest, items, macros)?.into(),
         Source::From => rows(line, rest, items, macros, world)?,
@@ -155,6 +155,12 @@ pub fn plan(
     let (first, stride) = slice.numbering(items.spans.len());
     macros.number_rows(first, stride);
     items.spans = slice.apply(items.spans);
+    if let Some(row) = items.spans.iter().position(Range::is_empty) {
+        let number = row.saturating_mul(stride).saturating_add(first + 1);
+        macros.warn(format!(
+            "line {line}: item {number} is a blank line, which queues a job with empty variables; delete it if you did not mean that"
+        ));
+    }
     Ok(Plan {
         count,
         variables,
@@ -286,6 +292,14 @@ impl Slice {
     }
 }
 
+/// Whether the brackets at the start belong to a pattern, as in `[ab].dat`, and are not a slice.
+fn is_character_class(rest: &str) -> bool {
+    rest.split_once(']').is_some_and(|(inner, after)| {
+        let is_attached = after.starts_with(|c: char| !c.is_whitespace());
+        !inner.contains(':') && (is_attached || take_slice(rest).is_err())
+    })
+}
+
 fn take_slice(rest: &str) -> Result<(Slice, &str), String> {
     let Some(inner) = rest.strip_prefix('[') else {
         return Ok((Slice::default(), rest));
@@ -371,11 +385,7 @@ fn rows(
     world: &dyn World,
 ) -> Result<Items, SubmitError> {
     if let Some(rows) = listed(line, items, macros)? {
-        let rows = rows
-            .iter()
-            .map(|row| row.trim())
-            .filter(|row| !row.is_empty());
-        return Ok(rows.map(str::to_owned).collect::<Vec<_>>().into());
+        return Ok(rows.into());
     }
     let name = rest.trim();
     if name.is_empty() {
