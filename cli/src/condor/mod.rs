@@ -223,6 +223,9 @@ async fn dispatch(tool: Tool, arguments: Vec<String>) -> anyhow::Result<ExitCode
     if tool == Tool::Wait {
         return wait::run(&words).await;
     }
+    if !printed.is_empty() {
+        print::check_qualifiers(&words)?;
+    }
     let ctx = context(&words)?;
     match tool {
         Tool::ConfigVal => config_val::run(&ctx, &words).await,
@@ -316,6 +319,15 @@ async fn transfer_data(ctx: &Context, words: &Words) -> anyhow::Result<ExitCode>
 
 /// `condor_tail`: the end of what a job wrote.
 async fn tail(ctx: &Context, words: &Words) -> anyhow::Result<ExitCode> {
+    if let Some(file) = words.rest.get(1) {
+        let text = format!(
+            "cannot show {file}: only stdout and stderr are supported; use condor_ssh_to_job"
+        );
+        return Err(Failure::Usage(text).into());
+    }
+    if words.has("no-stdout") && !words.has("stderr") {
+        return Err(Failure::Usage("-no-stdout needs -stderr".to_owned()).into());
+    }
     let most = words.number("maxbytes")?.unwrap_or(1024);
     let request = ReadJobLogRequest {
         job: only_job(words)?,

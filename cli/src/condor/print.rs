@@ -68,6 +68,23 @@ pub(super) fn names<'a>(all: impl IntoIterator<Item = &'a Expression>) -> Option
     Some(names)
 }
 
+/// Rejects the qualifiers, as in `-analyze:reverse`, that would have no effect.
+pub(super) fn check_qualifiers(words: &Words) -> Result<(), Failure> {
+    for (option, qualifier) in words.qualifiers() {
+        let is_supported = match option {
+            "af" | "autoformat" => qualifier.chars().all(|letter| "jlhVr,tng".contains(letter)),
+            "long" => ["long", "json", "xml"].contains(&qualifier),
+            "wide" | "debug" => true,
+            _ => false,
+        };
+        if !is_supported {
+            let text = format!("-{option}:{qualifier} is not supported; use -{option}");
+            return Err(Failure::Usage(text));
+        }
+    }
+    Ok(())
+}
+
 fn parsed(said: &str) -> Column {
     Column {
         format: None,
@@ -96,13 +113,14 @@ impl Printer {
                 columns.extend(taken.iter().map(|said| parsed(said)));
             }
         }
+        let has_form = |name| words.has(name) || words.all("long").any(|(form, _)| form == name);
         let form = if !columns.is_empty() {
             Form::Columns
         } else if words.has("jsonl") {
             Form::JsonLines
-        } else if words.has("json") {
+        } else if has_form("json") {
             Form::Json
-        } else if words.has("xml") {
+        } else if has_form("xml") {
             Form::Xml
         } else if words.has("long") {
             Form::Long

@@ -100,6 +100,15 @@ impl Words {
         given.next_back()?.1.first().map(String::as_str)
     }
 
+    /// The options that were given with text behind a colon, and that text.
+    pub(super) fn qualifiers(&self) -> impl Iterator<Item = (&str, &str)> {
+        let all = self
+            .options
+            .iter()
+            .map(|(name, behind, _)| (*name, behind.as_str()));
+        all.filter(|(_, behind)| !behind.is_empty())
+    }
+
     /// All words behind an option, from each time that it was given.
     pub(super) fn values(&self, name: &str) -> impl Iterator<Item = &str> {
         let given = self.all(name).flat_map(|(_, taken)| taken);
