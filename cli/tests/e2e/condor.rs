@@ -169,7 +169,7 @@ fn scripts_find_what_they_look_for_in_what_is_printed() {
     let blocks = pool.run("condor_history 1 -af:lng ClusterId ExitCode HoldReason -limit 5");
     assert_eq!(
         blocks.ok(),
-        "ClusterId = 1\nExitCode = 3\nHoldReason = undefined\n\n"
+        "\nClusterId = 1\nExitCode = 3\nHoldReason = undefined\n"
     );
     assert_eq!(pool.run("condor_q -af JobStatus").ok(), "4\n");
     let marked = pool.run("condor_rm 1.0").ok();
@@ -323,7 +323,10 @@ fn a_graph_goes_on_where_it_failed_and_where_it_was_killed() {
     assert_eq!(pool.run(over).ok(), "All jobs done.\n");
     assert_eq!(ran(&pool), "a b c c post a 0");
     let rescue = std::fs::read_to_string(pool.path("work.dag.rescue001")).unwrap();
-    assert!(rescue.ends_with("\nDONE a\nDONE b\n"), "{rescue}");
+    assert!(
+        rescue.ends_with("\nDONE a\nDONE b\nRETRY c 1\n"),
+        "{rescue}"
+    );
 
     pool.write("ok", "");
     pool.run("condor_submit_dag work.dag").ok();

@@ -1,6 +1,7 @@
 //! What users do to jobs: remove, hold, release, vacate.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use allotment_framework_sdk::Call;
 use allotment_proto::allot::JobSelection;
@@ -12,6 +13,9 @@ use super::{Action, Answer, Core, Effect, Record, Refusal, Ticket};
 
 /// HTCondor's code for "a user asked for it".
 pub(super) const HELD_BY_USER: u32 = 1;
+
+/// A removed job of the scheduler universe may be a DAG, which still runs its FINAL node.
+const SCHEDULER_GRACE: Duration = Duration::from_secs(600);
 
 impl Core {
     /// The unfinished jobs that are meant.
@@ -187,7 +191,9 @@ impl Core {
     /// Takes a job out of the idle line or ends its run; the acknowledgement that is still due
     /// follows once all is recorded. `None`: there is no such job.
     fn stop(&mut self, key: JobKey) -> Option<Option<Call>> {
-        let submitted = self.clusters.get(&key.cluster)?.submitted;
+        let cluster = self.clusters.get(&key.cluster)?;
+        let submitted = cluster.submitted;
+        let grace = (cluster.template.universe == Some(7)).then_some(SCHEDULER_GRACE);
         let job = self.jobs.get_mut(&key)?;
         match std::mem::replace(&mut job.state, State::Idle) {
             State::Idle => {
@@ -207,7 +213,7 @@ impl Core {
                     self.call(Call::Kill {
                         task: task.clone(),
                         agent: Some(agent),
-                        grace: None,
+                        grace,
                     });
                 }
                 self.out.then.push(Effect::RunOver(task));

@@ -35,6 +35,8 @@ pub(super) struct Autoclusters {
     others: BTreeMap<u32, Resources>,
     last: u32,
     pub(super) accounts: Accounts,
+    /// The queue's file system domain, if it has one.
+    pub(super) domain: Option<String>,
     /// How many there were when those that nobody has were forgotten.
     left: usize,
 }
@@ -61,7 +63,8 @@ impl Autoclusters {
             let whole = edits.map(|edits| spec::overlay(&submitted, edits));
             let whole = whole.unwrap_or(submitted);
             let shares = shares(&whole, id);
-            size.autocluster = self.number(of_job(&whole, cluster, size), shares, others(&whole));
+            let ad = of_job(&whole, cluster, size, self.domain.as_deref());
+            size.autocluster = self.number(ad, shares, others(&whole));
         }
         (size, priority)
     }
@@ -129,11 +132,20 @@ fn others(spec: &JobSpec) -> Resources {
 }
 
 /// `Requirements`, `Rank` and what they name.
-fn of_job(spec: &JobSpec, cluster: &Cluster, size: Size) -> Ad {
+fn of_job(spec: &JobSpec, cluster: &Cluster, size: Size, domain: Option<&str>) -> Ad {
     let mut all = Ad::default();
     let number = |n: u64| Expression::Literal(Value::Int(i64::try_from(n).unwrap_or(i64::MAX)));
     let text = |text: &str| Expression::Literal(Value::Text(text.into()));
     all.insert("Owner", text(&cluster.owner));
+    // Without a declared domain, only the queue's own machine shares its files.
+    let near = || {
+        "TARGET.SharesFiles ? TARGET.FileSystemDomain : \"\""
+            .parse()
+            .ok()
+    };
+    if let Some(domain) = domain.map(text).or_else(near) {
+        all.insert(super::sharing::FILE_SYSTEM_DOMAIN, domain);
+    }
     all.insert("JobUniverse", number(spec.universe.unwrap_or(5).into()));
     all.insert("RequestGPUs", number(size.gpus));
     all.insert("RequestCpus", number(size.cpus_milli.div_ceil(1000)));

@@ -488,6 +488,7 @@ impl Core {
             counts: Counts::default(),
             out: Effects::none(),
         };
+        (core.autoclusters.domain).clone_from(&core.settings.sharing.domain);
         core.restore(durable);
         core
     }
