@@ -304,7 +304,7 @@ impl Driver<'_> {
             orders.extend(self.manager.take(input));
         }
         // Before the FINAL node, which may read the file or be killed.
-        if self.rescue.is_none() && self.manager.needs_rescue() {
+        if self.rescue.is_none() && self.manager.needs_rescue() && self.manager.ended().is_none() {
             self.write_rescue()?;
         }
         self.act(orders).await
