@@ -211,6 +211,7 @@ async fn change(ctx: &Context, change: Change, act: Act) -> anyhow::Result<ExitC
     let request = JobActionRequest {
         selection,
         reason: act.reason,
+        ..JobActionRequest::default()
     };
     let mut batch = Batch::connect(ctx).await?;
     let (answer, done, otherwise) = match change {

@@ -175,6 +175,7 @@ impl Act {
         let ask = |selection| JobActionRequest {
             selection,
             reason: self.reason.clone(),
+            ..JobActionRequest::default()
         };
         let is_nothing = selection == JobSelection::default();
         let answer = match (&self.changes, self.tool) {

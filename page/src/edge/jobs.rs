@@ -211,6 +211,7 @@ pub(super) async fn act(
     let asked = batch.asks(allot::JobActionRequest {
         selection,
         reason: None,
+        ..allot::JobActionRequest::default()
     });
     let done = match action {
         Action::Hold => client.hold_jobs(asked).await,

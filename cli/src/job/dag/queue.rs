@@ -150,6 +150,7 @@ impl<'a> Queue<'a> {
         let request = JobActionRequest {
             selection: all_of(cluster),
             reason: Some("removed by its DAG".to_owned()),
+            ..JobActionRequest::default()
         };
         self.call(async |client| client.remove_jobs(request.clone()).await)
             .await
