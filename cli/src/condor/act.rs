@@ -46,6 +46,19 @@ fn words_for(tool: Tool) -> (&'static str, &'static str, &'static str) {
 }
 
 pub(super) async fn run(ctx: &Context, tool: Tool, words: &Words) -> anyhow::Result<ExitCode> {
+    for (option, only) in [
+        ("fast", Tool::Vacate),
+        ("subcode", Tool::Hold),
+        ("p", Tool::Prio),
+    ] {
+        if words.has(option) && tool != only {
+            return Err(Failure::Usage(format!("this command has no option -{option}")).into());
+        }
+    }
+    if let Some(owner) = words.value("owner") {
+        let text = format!("-owner is not supported; use -constraint 'Owner == \"{owner}\"'");
+        return Err(Failure::Usage(text).into());
+    }
     let mut names = BTreeSet::new();
     let changes = match tool {
         Tool::Prio => Some(priority(words)?),
@@ -79,6 +92,8 @@ pub(super) async fn run(ctx: &Context, tool: Tool, words: &Words) -> anyhow::Res
         all_done: true,
         is_relative: tool == Tool::Prio && !words.has("p"),
         is_forced: words.has("forcex"),
+        is_fast: words.has("fast"),
+        subcode: words.number("subcode")?.map(u32::try_from).transpose()?,
     };
     if words.has("constraint") || words.has("all") {
         let constraint = words.value("constraint").map(str::to_owned);
@@ -147,6 +162,8 @@ struct Act {
     reason: Option<String>,
     all_done: bool,
     is_forced: bool,
+    is_fast: bool,
+    subcode: Option<u32>,
     /// `condor_prio +5`.
     is_relative: bool,
 }
@@ -166,7 +183,12 @@ impl Act {
         selection: JobSelection,
         whose: &str,
     ) -> anyhow::Result<()> {
-        let (one, many, verb) = words_for(self.tool);
+        let (one, many, verb) = match self.tool {
+            Tool::Vacate if self.is_fast => {
+                ("fast-vacated", "have been fast-vacated", "fast-vacate")
+            }
+            tool => words_for(tool),
+        };
         let is_one = whose.starts_with("Job ");
         let fails = |whose: &str| match whose.strip_prefix("All jobs") {
             Some(rest) => format!("Couldn't find/{verb} all jobs{rest}\n"),
@@ -175,7 +197,8 @@ impl Act {
         let ask = |selection| JobActionRequest {
             selection,
             reason: self.reason.clone(),
-            ..JobActionRequest::default()
+            hold_subcode: self.subcode,
+            fast: Some(self.is_fast),
         };
         let is_nothing = selection == JobSelection::default();
         let answer = match (&self.changes, self.tool) {

@@ -88,8 +88,8 @@ fn items_are_split_first_and_expanded_for_each_job() {
         ("queue a matching dirs */", "sub///0"),
         ("queue a matching [lx]ist", "list//0"),
         ("queue (1+1) a in (x)", "x//0|x//0"),
-        ("queue a from (\nx\n\ny\n)", "x//0|//1|y//2"),
-        ("queue a from printf 'x\\n\\n' |", "x//0|//1"),
+        ("queue a from (\nx\n\ny\n)", "x//0|y//1"),
+        ("queue a from printf 'x\\n\\n' |", "x//0"),
         ("queue a from mac", "x//0|y//1"),
     ] {
         assert_eq!(

@@ -82,6 +82,8 @@ impl Core {
             let done = match action {
                 Action::Remove => self.remove(now, key, &reason),
                 Action::Hold => self.hold(now, key, HELD_BY_USER, 0, &reason),
+                Action::HoldWith(subcode) => self.hold(now, key, HELD_BY_USER, subcode, &reason),
+                Action::VacateFast => self.vacate_fast(now, key, &reason),
                 Action::Release => self.release(now, key, &reason),
                 Action::Vacate => self.vacate(now, key, &reason),
             };
@@ -117,7 +119,7 @@ impl Core {
 
     pub(super) fn remove(&mut self, now: Timestamp, key: JobKey, reason: &str) -> bool {
         self.log_eviction(now, key, reason);
-        let Some(acknowledgement) = self.stop(key) else {
+        let Some(acknowledgement) = self.stop(key, None) else {
             return false;
         };
         self.log(now, key, Event::Aborted { reason });
@@ -144,7 +146,7 @@ impl Core {
         if code == HELD_BY_USER {
             self.log_eviction(now, key, reason);
         }
-        let Some(acknowledgement) = self.stop(key) else {
+        let Some(acknowledgement) = self.stop(key, None) else {
             return false;
         };
         self.hold_ended(now, key, code, subcode, reason);
@@ -169,31 +171,42 @@ impl Core {
         true
     }
 
+    fn can_vacate(&self, key: JobKey) -> bool {
+        self.jobs.get(&key).is_some_and(|job| {
+            job.hold().is_none() && job.running().is_some_and(|it| it.ending.is_none())
+        })
+    }
+
     /// Ends the run of a job, which goes back to idle.
     pub(super) fn vacate(&mut self, now: Timestamp, key: JobKey, reason: &str) -> bool {
-        let runs = |job: &super::job::Job| matches!(&job.state, State::Running(running) if running.ending.is_none());
-        if !self
-            .jobs
-            .get(&key)
-            .is_some_and(|job| runs(job) && job.hold().is_none())
-        {
-            return false;
-        }
-        if self.begin_eviction(now, key, None, reason) {
-            return true;
-        }
-        self.stop(key);
-        self.log(now, key, Event::Evicted { reason });
+        self.can_vacate(key)
+            && (self.begin_eviction(now, key, None, reason) || self.requeue(now, key, reason, None))
+    }
+
+    fn vacate_fast(&mut self, now: Timestamp, key: JobKey, reason: &str) -> bool {
+        self.can_vacate(key) && self.requeue(now, key, reason, Some(Duration::ZERO))
+    }
+
+    fn requeue(
+        &mut self,
+        now: Timestamp,
+        key: JobKey,
+        reason: &str,
+        grace: Option<Duration>,
+    ) -> bool {
+        self.log_eviction(now, key, reason);
+        self.stop(key, grace);
         self.make_idle(now, key, Some(reason.into()));
         true
     }
 
     /// Takes a job out of the idle line or ends its run; the acknowledgement that is still due
     /// follows once all is recorded. `None`: there is no such job.
-    fn stop(&mut self, key: JobKey) -> Option<Option<Call>> {
+    fn stop(&mut self, key: JobKey, grace: Option<Duration>) -> Option<Option<Call>> {
         let cluster = self.clusters.get(&key.cluster)?;
         let submitted = cluster.submitted;
-        let grace = (cluster.template.universe == Some(7)).then_some(SCHEDULER_GRACE);
+        let grace =
+            grace.or_else(|| (cluster.template.universe == Some(7)).then_some(SCHEDULER_GRACE));
         let job = self.jobs.get_mut(&key)?;
         match std::mem::replace(&mut job.state, State::Idle) {
             State::Idle => {

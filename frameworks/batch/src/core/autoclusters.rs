@@ -56,7 +56,10 @@ impl Autoclusters {
             .number(cluster.account(proc), cluster.submitted);
         if cluster.is_choosy(proc)
             || edits.is_some_and(|edits| {
-                edits.requirements.is_some() || edits.rank.is_some() || edits.resources.is_some()
+                edits.requirements.is_some()
+                    || edits.rank.is_some()
+                    || edits.resources.is_some()
+                    || edits.limits.is_some()
             })
         {
             let submitted = cluster.spec(proc);
@@ -185,6 +188,9 @@ pub fn machine(
     let mut put = |name: &str, value: Value| ad.insert(name, Expression::Literal(value));
     let number = |n: u64| Value::Int(i64::try_from(n).unwrap_or(i64::MAX));
     put("MyType", Value::Text("Machine".into()));
+    let [major, minor, patch] = crate::submit::branches::VERSION;
+    let version = format!("$CondorVersion: {major}.{minor}.{patch} BuildID: Allotment $");
+    put("CondorVersion", Value::Text(version.into()));
     put("Machine", Value::Text(hostname.into()));
     put("Name", Value::Text(format!("slot1@{hostname}").into()));
     for name in [

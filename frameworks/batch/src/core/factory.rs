@@ -184,11 +184,11 @@ impl Core {
                 self.close_if_done(now, id);
                 return true;
             }
-            (Action::Hold, false) => Event::FactoryPaused { reason },
+            (Action::Hold | Action::HoldWith(_), false) => Event::FactoryPaused { reason },
             (Action::Release, true) => Event::FactoryResumed { reason },
             _ => return false,
         };
-        factory.stored.paused = action == Action::Hold;
+        factory.stored.paused = action != Action::Release;
         self.factories.due.insert(id);
         self.persist_factory(id);
         self.log_cluster(now, id, event);

@@ -234,6 +234,10 @@ pub enum Action {
     Release,
     /// End the run, and let it run again.
     Vacate,
+    /// Hold, with this HoldReasonSubCode.
+    HoldWith(u32),
+    /// Vacate without a grace period, and keep none of the run's files.
+    VacateFast,
 }
 
 /// Why output was not transferred.

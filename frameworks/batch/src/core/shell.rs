@@ -24,8 +24,12 @@ const SHORTEN: &str = "{ _condor_links=${_CONDOR_LINK%/*}; \
     fi; } 2> /dev/null; unset _CONDOR_LINK; ";
 
 /// A missing interpreter would otherwise look like the job's own exit code 127.
-const INTERPRETER: &str = "{ read -r _a _b _c < \"$0\"; } 2> /dev/null; \
-    case $_a in '#!'*) _a=${_a#??}; [ -x \"${_a:=$_b}\" ] || fail interpreter \"$_a\";; esac; ";
+const INTERPRETER: &str = "{ read -r _condor_a _condor_b _condor_c < \"$0\"; } 2> /dev/null; \
+    case $_condor_a in '#!'*) _condor_a=${_condor_a#??}; \
+    [ -x \"${_condor_a:=$_condor_b}\" ] || fail interpreter \"$_condor_a\";; esac; ";
+
+/// A program without a directory is looked for in the initial directory before `PATH`.
+const LOCAL_FIRST: &str = "[ -f \"$0\" ] && [ -x \"$0\" ] && exec \"$PWD/$0\" \"$@\"; ";
 
 fn is_system_tool(path: &str) -> bool {
     path.starts_with("/bin/") || path.starts_with("/usr/bin/")
@@ -48,9 +52,11 @@ pub(super) fn command(
     setup: &Setup<'_>,
     env: &mut BTreeMap<String, String>,
 ) -> Command {
-    let mut script = String::new();
+    let (mut script, is_in_place) = (String::new(), program.folder.is_some());
     if setup.has_inputs {
-        script += &format!("for a in {ARCHIVE}*; do [ -f \"$a\" ] && rm -f \"$a\"; done; ");
+        script += &format!(
+            "for _condor_a in {ARCHIVE}*; do [ -f \"$_condor_a\" ] && rm -f \"$_condor_a\"; done; "
+        );
     }
     if let Some([job, machine]) = program.ads {
         // Not worth a process for a tool of the system that is given nothing to run.
@@ -108,6 +114,8 @@ pub(super) fn command(
     };
     if program.path.contains('/') && !is_system_tool(&program.path) {
         script += INTERPRETER;
+    } else if is_in_place && !program.path.contains('/') {
+        script += LOCAL_FIRST;
     }
     let script = format!(
         "_condor_dir=$PWD; fail() {{ e=2; [ -e \"$2\" ] && e=13; : > \"$_condor_dir/{FAILED}$1_$e\"; \

@@ -156,7 +156,7 @@ impl Server {
         let mut request = request.into_inner();
         let left = match action {
             Action::Remove => self.take_left(&asker, &mut request.selection).await?,
-            Action::Hold | Action::Release | Action::Vacate => Vec::new(),
+            _ => Vec::new(),
         };
         let selection = self.own(&asker, request.selection).await?;
         let mut answer = self
@@ -400,7 +400,9 @@ impl Batch for Server {
         &self,
         request: Request<allot::JobActionRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
-        self.act(Action::Hold, request).await
+        let subcode = request.get_ref().hold_subcode;
+        self.act(subcode.map_or(Action::Hold, Action::HoldWith), request)
+            .await
     }
 
     async fn release_jobs(
@@ -414,7 +416,12 @@ impl Batch for Server {
         &self,
         request: Request<allot::JobActionRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
-        self.act(Action::Vacate, request).await
+        let action = if request.get_ref().fast() {
+            Action::VacateFast
+        } else {
+            Action::Vacate
+        };
+        self.act(action, request).await
     }
 
     async fn edit_jobs(

@@ -26,6 +26,8 @@ pub(crate) struct Facts {
     connected: bool,
     /// Its run has ended, and its output is being transferred.
     ended: bool,
+    /// Its run was told to stop.
+    is_evicted: bool,
     /// How many nodes it has, when it is a parallel job.
     nodes: u64,
     /// The parallel job for which offers are held, and of how many agents.
@@ -52,6 +54,7 @@ impl Facts {
             short: core.short_of(key),
             ahead: core.ahead_of(key),
             connected: core.connected(),
+            is_evicted: job.running().is_some_and(|run| run.eviction.is_some()),
             ended: matches!(&job.state, State::Running(running) if running.ending.is_some()),
         })
     }
@@ -86,6 +89,10 @@ impl Facts {
                     job.task_id.as_deref().unwrap_or("?")
                 );
                 match &job.reason {
+                    Some(reason) if self.is_evicted => lines.extend([
+                        format!("its run {place} is being stopped: {reason}"),
+                        "it becomes idle when that run has exited".to_owned(),
+                    ]),
                     // Only what has not begun waits for anything.
                     Some(reason) => lines.extend([
                         format!("it waits for its agent: {reason}"),

@@ -183,7 +183,7 @@ fn queue(number: usize, rest: &str, lines: &mut Lines<'_>) -> Result<Statement, 
     }
     let closes = |line: &str| line.trim_start().starts_with(')');
     let has_closing_line = lines.rest.clone().any(|(_, line)| closes(line));
-    while let Some((at, line)) = lines.next_item() {
+    while let Some((at, line)) = lines.next_logical() {
         if closes(&line) {
             return done(items);
         }
@@ -320,15 +320,10 @@ impl<'a> Lines<'a> {
 
     /// The next line that says something, with its continuations.
     fn next_logical(&mut self) -> Option<(usize, String)> {
-        std::iter::from_fn(|| self.next_item()).find(|(_, line)| !line.is_empty())
-    }
-
-    /// The next line that is not a comment, with its continuations. It may be blank.
-    fn next_item(&mut self) -> Option<(usize, String)> {
         loop {
             let (number, line) = self.next_raw()?;
             let line = line.trim();
-            if line.starts_with('#') {
+            if line.is_empty() || line.starts_with('#') {
                 continue;
             }
             let mut whole = line.to_owned();
@@ -345,7 +340,10 @@ impl<'a> Lines<'a> {
                 }
                 whole.push_str(more);
             }
-            return Some((number, whole.trim().to_owned()));
+            let whole = whole.trim();
+            if !whole.is_empty() {
+                return Some((number, whole.to_owned()));
+            }
         }
     }
 }

@@ -156,11 +156,6 @@ impl<'w> Macros<'w> {
         std::mem::take(&mut self.new_executable)
     }
 
-    /// Adds a warning to [`Self::unused`].
-    pub(super) fn warn(&mut self, warning: String) {
-        self.no_effect.push(warning);
-    }
-
     /// Numbers the items of the next list from `first` on, in steps of `stride`.
     pub(super) fn number_rows(&mut self, first: usize, stride: usize) {
         self.rows = (first, stride);

@@ -28,7 +28,7 @@ struct Items {
 }
 
 impl Items {
-    /// As HTCondor reads item files: every line is an item, even if it is blank or begins with `#`.
+    /// Every line that is not blank is an item, even if it begins with `#`.
     fn lines(mut text: String) -> Self {
         if !text.contains('\n') {
             text = text.replace('\r', "\n");
@@ -36,7 +36,8 @@ impl Items {
         let (mut spans, mut start) = (Vec::new(), 0);
         for line in text.split_inclusive('\n') {
             let end = start + line.trim_end().len();
-            spans.push(end - line.trim().len()..end);
+            let length = line.trim().len();
+            spans.extend((length > 0).then_some(end - length..end));
             start += line.len();
         }
         Self { text, spans }
@@ -155,12 +156,6 @@ pub fn plan(
     let (first, stride) = slice.numbering(items.spans.len());
     macros.number_rows(first, stride);
     items.spans = slice.apply(items.spans);
-    if let Some(row) = items.spans.iter().position(Range::is_empty) {
-        let number = row.saturating_mul(stride).saturating_add(first + 1);
-        macros.warn(format!(
-            "line {line}: item {number} is a blank line, which queues a job with empty variables; delete it if you did not mean that"
-        ));
-    }
     Ok(Plan {
         count,
         variables,
@@ -385,7 +380,9 @@ fn rows(
     world: &dyn World,
 ) -> Result<Items, SubmitError> {
     if let Some(rows) = listed(line, items, macros)? {
-        return Ok(rows.into());
+        let rows = rows.iter().map(|row| row.trim());
+        let rows = rows.filter(|row| !row.is_empty()).map(str::to_owned);
+        return Ok(rows.collect::<Vec<_>>().into());
     }
     let name = rest.trim();
     if name.is_empty() {
