@@ -203,11 +203,8 @@ fn scripts_find_what_they_look_for_in_what_is_printed() {
     pool.run("condor_hold -reason 'a look' 2").ok();
     pool.run("condor_qedit 2.0 Stage '\"two\"' RequestMemory 64")
         .ok();
-    assert!(
-        pool.run("condor_prio +2 2 && condor_q -hold -af JobPrio")
-            .ok()
-            .ends_with("\n9\n")
-    );
+    let priority = pool.run("condor_prio +2 2 && condor_q -hold -af JobPrio");
+    assert_eq!(priority.ok(), "9\n");
     assert_eq!(
         pool.run("condor_status -schedd -af TotalHeldJobs; condor_q -af NumHolds")
             .ok(),

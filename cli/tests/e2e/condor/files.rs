@@ -111,7 +111,7 @@ fn a_job_can_make_unix_sockets_in_its_temporary_folder() {
     let pool = Pool::start("cpus:1;mem:512");
     pool.script(
         "job.sh",
-        "python3 -c 'import multiprocessing as m; m.Manager()' && echo ${#TMPDIR} > $TMPDIR/length",
+        "python3 -c 'import multiprocessing as m; m.Manager()' && echo ${#TMPDIR} > length",
     );
     pool.run("condor_submit executable=job.sh log=log getenv=PATH -queue 1 && condor_wait log")
         .ok();

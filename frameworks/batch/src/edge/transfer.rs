@@ -215,6 +215,15 @@ async fn transfer(order: &Transfer, agents: &Agents) -> Result<Vec<String>, Trou
                 let is_output =
                     |file: &TransferFile| Some(&file.name) != wanted.executable.as_ref();
                 cargo.files.extend(files.into_iter().filter(is_output));
+                for link in entries
+                    .iter()
+                    .filter(|it| !it.directory && it.file.is_none())
+                {
+                    if outcome::is_plain(&link.name) && sandbox.has_file(&link.name).await? {
+                        let file = TransferFile::of(link, link.name.clone(), &wanted.folder);
+                        cargo.files.push(file);
+                    }
+                }
                 if let Some(resumed) = &order.resumed {
                     // What earlier runs made is no input, though this run left it as it was.
                     let (made, changed) = (
@@ -338,6 +347,24 @@ impl Sandbox<'_> {
             }
             error => Trouble::There(format!("the list of \"{path}\""), error),
         })
+    }
+
+    /// Whether a name leads to a regular file within the sandbox.
+    async fn has_file(&self, name: &str) -> Result<bool, Trouble> {
+        let Transfer { agent, task, .. } = self.order;
+        let nothing = Window {
+            length: Some(0),
+            ..Window::default()
+        };
+        match (self
+            .sandboxes
+            .read(agent, &self.framework, task, name, nothing))
+        .await
+        {
+            Ok(_) => Ok(true),
+            Err(SandboxesError::NotFound(_) | SandboxesError::Refused(_)) => Ok(false),
+            Err(error) => Err(Trouble::There(name.to_owned(), error)),
+        }
     }
 
     /// What a plugin says that failed.
