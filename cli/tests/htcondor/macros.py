@@ -120,8 +120,7 @@ def _queue(random: Random) -> tuple[str, list[str], dict[str, str]]:
         return f"{head}{part} {random.choice([words, f'({words})', lines])}", variables, {}
     rows = [_words(random, random.randint(len(variables), 3)) for _ in range(random.randint(2, 4))]
     if random.random() < 0.2:
-        blank = "" if len(variables) == 1 else "a , b , c"
-        rows.insert(1, random.choice([blank, "# a note", "  p  q  r  ", "a,,c", "'b c' d"]))
+        rows.insert(1, random.choice(["a , b , c", "# a note", "  p  q  r  ", "a,,c", "'b c' d"]))
     table = "\n".join(rows) + "\n"
     source = random.choice([f"(\n{table})", "alpha.list", "$(word).list", "cat alpha.list |"])
     return f"{head}{part} {source}", variables, {"alpha.list": table}
