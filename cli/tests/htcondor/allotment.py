@@ -22,9 +22,8 @@ def started(binary: Path, cores: int) -> Iterator[host.Environment]:
         "local",
         f"--data={host.ROOT}/allotment-state",
         f"--resources=cpus:{cores};mem:{2048 * cores};disk:{1024 * cores}",
+        "--file-system-domain=localhost",
     ]
-    if "--file-system-domain" in host.run(allot, "local", "--help"):
-        command.append("--file-system-domain=localhost")
     variables = host.environment(commands)
     with host.daemon("allotment", command, lambda: host.has_machine(variables)):
         yield variables

@@ -118,7 +118,11 @@ impl<'a> Row<'a> {
 }
 
 fn parse(row: &str) -> Option<(usize, &str)> {
-    let (index, words) = row.split_once(' ').unwrap_or((row, ""));
+    let digits = row.bytes().take_while(u8::is_ascii_digit).count();
+    let (index, words) = row.split_at(digits);
+    let words = words
+        .strip_prefix(' ')
+        .or_else(|| words.is_empty().then_some(""))?;
     Some((index.parse().ok()?, words))
 }
 

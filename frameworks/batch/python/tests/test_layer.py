@@ -60,10 +60,9 @@ class Layer(Case):
             with self.subTest(cause), self.assertRaisesRegex(error, cause):
                 call()
 
-    def test_a_macro_in_item_data_stays_text_with_a_warning(self):
-        with self.assertWarnsRegex(UserWarning, "keeps it as text"):
-            cluster = self.submit(Submit(HELD, **{"+Note": '"$(Item)"'}), itemdata=["$(Process)"])
-        self.assertEqual(schedd.query(f"ClusterId == {cluster}")[0]["note"], "$(Process)")
+    def test_a_macro_in_item_data_is_expanded_as_by_htcondor(self):
+        cluster = self.submit(Submit(HELD, **{"+Note": '"$(Item)"'}), itemdata=["$(Process) $(DOLLAR)(x) $5"])
+        self.assertEqual(schedd.query(f"ClusterId == {cluster}")[0]["note"], "0 $(x) $5")
 
     def test_version_2_returns_items_as_dictionaries(self):
         self.assertEqual(list(Submit("queue 2 in (a, b)").itemdata()), [{"Item": "a"}, {"Item": "b"}])

@@ -7,6 +7,10 @@ use super::launch::base_name;
 /// HTCondor's number of the universe.
 pub(crate) const UNIVERSE: u32 = 10;
 
+/// Jobs have the same pid in their namespaces and share `/tmp`. Their JVMs would compete for one
+/// statistics file there, and print a warning to standard output.
+const NO_PID_FILE: &str = "-XX:+PerfDisableSharedMem";
+
 /// Makes a Java job an ordinary one. Its files are inputs unless it runs `in_place`.
 pub(super) fn as_command(spec: &mut JobSpec, in_place: bool) {
     let Some(java) = spec.java.take() else {
@@ -27,7 +31,11 @@ pub(super) fn as_command(spec: &mut JobSpec, in_place: bool) {
         });
     let entries = entries.filter(|entry| *entry != spec.initial_dir());
     let class_path: Vec<&str> = std::iter::once(".").chain(entries).collect();
-    let mut items = vec!["-classpath".to_owned(), class_path.join(":")];
+    let mut items = vec![
+        NO_PID_FILE.to_owned(),
+        "-classpath".to_owned(),
+        class_path.join(":"),
+    ];
     items.extend(java.vm_arguments);
     items.extend(spec.arguments.take().unwrap_or_default().items);
     spec.arguments = Some(StringList { items });

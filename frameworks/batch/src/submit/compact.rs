@@ -7,7 +7,6 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use allotment_proto::allot::{JobSpec, JobTable};
 use prost::Message as _;
@@ -18,13 +17,16 @@ use super::queue::Plan;
 use super::{SubmitError, spec};
 use crate::table::{self, MARKS_MAX, ROW_MAX, ROWS_MAX};
 
+/// The most bytes of words in a row, which also holds the index of its pattern.
+const WORDS_MAX: usize = ROW_MAX - 16;
+
 /// Which job of a statement is meant.
 #[derive(Debug, Clone, Copy)]
-struct Position<'a> {
+struct Position<'a, 'p> {
     proc: u32,
     row: usize,
     step: u32,
-    item: &'a [&'a str],
+    item: &'a [&'p str],
 }
 
 /// Where a column's value comes from.
@@ -50,8 +52,8 @@ struct Compactor<'a> {
     sources: Vec<Source>,
     patterns: Vec<JobSpec>,
     pattern_bytes: usize,
-    /// Patterns by the punctuation of their jobs, with the paths to check for each job.
-    known: BTreeMap<String, (usize, JobSpec)>,
+    /// Pattern indexes by the punctuation of their jobs, with the paths to check for each job.
+    known: BTreeMap<String, (String, JobSpec)>,
     rows: String,
     /// Of the current job.
     key: String,
@@ -86,7 +88,7 @@ pub(super) fn compact(
         words: String::new(),
     };
     compactor.set_columns(columns);
-    let (mut proc, mut item) = (statement.first, Vec::new());
+    let (mut proc, mut item, mut values) = (statement.first, Vec::new(), Vec::new());
     for row in 0..plan.rows() {
         plan.values(row, &mut item);
         for step in 0..plan.count {
@@ -97,7 +99,7 @@ pub(super) fn compact(
                 step,
                 item,
             };
-            compactor.add(at, macros, builder)?;
+            compactor.add(at, &mut values, macros, builder)?;
             proc = proc.saturating_add(1);
         }
     }
@@ -125,54 +127,61 @@ impl Compactor<'_> {
         self.known.clear();
     }
 
-    fn set_live(&self, at: Position<'_>, macros: &mut Macros<'_>) {
+    fn set_live(&self, at: Position<'_, '_>, macros: &mut Macros<'_>) {
         let Statement { cluster, plan, .. } = self.statement;
         macros.set_live(*cluster, at.proc, at.row, at.step, &plan.variables, at.item);
     }
 
-    /// The values of the columns for one job.
-    fn values<'i>(
+    /// Replaces `values` with those of the columns for one job.
+    fn values<'p>(
         &self,
-        at: Position<'i>,
+        at: Position<'_, 'p>,
+        values: &mut Vec<Cow<'p, str>>,
         macros: &mut Macros<'_>,
-    ) -> Result<Vec<Cow<'i, str>>, SubmitError> {
+    ) -> Result<(), SubmitError> {
         let mut is_live = false;
-        let value = |(column, source): (&Column, &Source)| match *source {
-            Source::Item(n) if !at.item[n].contains('$') => Ok(Cow::Borrowed(at.item[n])),
-            Source::Proc => Ok(Cow::Owned(at.proc.to_string())),
-            Source::Item(_) | Source::Expansion => {
-                if !std::mem::replace(&mut is_live, true) {
-                    self.set_live(at, macros);
+        values.clear();
+        for (column, source) in self.columns.iter().zip(&self.sources) {
+            values.push(match *source {
+                Source::Item(n) if !at.item[n].as_bytes().contains(&b'$') => at.item[n].into(),
+                Source::Proc => at.proc.to_string().into(),
+                Source::Item(_) | Source::Expansion => {
+                    if !std::mem::replace(&mut is_live, true) {
+                        self.set_live(at, macros);
+                    }
+                    macros
+                        .expand(&column.reference, self.statement.line)?
+                        .into()
                 }
-                let value = macros.expand(&column.reference, self.statement.line);
-                value.map(Cow::Owned)
-            }
-        };
-        self.columns.iter().zip(&self.sources).map(value).collect()
+            });
+        }
+        Ok(())
     }
 
-    fn add(
+    fn add<'p>(
         &mut self,
-        at: Position<'_>,
+        at: Position<'_, 'p>,
+        values: &mut Vec<Cow<'p, str>>,
         macros: &mut Macros<'_>,
         builder: &mut Builder<'_>,
     ) -> Result<(), Vec<SubmitError>> {
-        let index = loop {
-            let values = self.values(at, macros).map_err(|error| vec![error])?;
-            self.read(&values);
+        loop {
+            self.values(at, values, macros)
+                .map_err(|error| vec![error])?;
+            self.read(values);
             let known = self.known.get(&self.key).filter(|(_, paths)| {
-                self.words.len() < ROW_MAX - 16 && self.files_exist(paths, builder)
+                self.words.len() < WORDS_MAX && self.files_exist(paths, builder)
             });
             if let Some((index, _)) = known {
-                break *index;
+                break self.rows.push_str(index);
             }
             self.set_live(at, macros);
-            if let Some(index) = self.add_pattern(&values, macros, builder)? {
-                break index;
+            if let Some(index) = self.add_pattern(values, macros, builder)? {
+                break self.rows.push_str(&index.to_string());
             }
-        };
-        // Writing to a string does not fail.
-        let _ = writeln!(self.rows, "{index}{}", self.words);
+        }
+        self.rows.push_str(&self.words);
+        self.rows.push('\n');
         if self.rows.len() > ROWS_MAX || self.pattern_bytes > super::DESCRIPTION_MAX {
             return Err(vec![super::too_large(self.statement.line, at.proc)]);
         }
@@ -188,12 +197,12 @@ impl Compactor<'_> {
             cut(value, column.is_text, |punctuation, word| {
                 key.push_str(punctuation);
                 if !word.is_empty() {
-                    key.push(table::MARK);
+                    key.push_str("\0w");
                     words.push(' ');
                     words.push_str(word);
                 }
             });
-            key.push('\0');
+            key.push_str("\0\n");
         }
     }
 
@@ -226,7 +235,7 @@ impl Compactor<'_> {
         let reproduces = |pattern: &JobSpec| {
             let mut filled = pattern.clone();
             table::fill_spec(&mut filled, &words);
-            filled == job && table::marks(pattern) <= MARKS_MAX && self.words.len() < ROW_MAX - 16
+            filled == job && table::marks(pattern) <= MARKS_MAX && self.words.len() < WORDS_MAX
         };
         let (pattern, ..) = build(marked(&self.columns, values));
         let index = self.patterns.len();
@@ -236,7 +245,8 @@ impl Compactor<'_> {
                     environment: None,
                     ..pattern.clone()
                 };
-                self.known.insert(self.key.clone(), (index, paths));
+                self.known
+                    .insert(self.key.clone(), (index.to_string(), paths));
                 pattern
             }
             None => {

@@ -47,8 +47,8 @@ def assignments(commands: Mapping[str, object]) -> str:
     return "".join(lines)
 
 
-def queue_statement(count: int, items: Iterable[Mapping[str, object]] | None) -> str:
-    """Return a statement that queues `count` jobs for each item. Macros in the items are not expanded."""
+def queue_statement(count: int, items: Iterable[Mapping[str, object]] | None, *, literal: bool = True) -> str:
+    """Return a statement that queues `count` jobs for each item. Macros in the items expand unless `literal`."""
     if not isinstance(count, int) or count < 1:
         raise ValueError(f"count must be a positive integer, not {count!r}")
     if items is None:
@@ -63,14 +63,14 @@ def queue_statement(count: int, items: Iterable[Mapping[str, object]] | None) ->
         if row.keys() != variables.keys():
             raise ValueError(f"item {n} has the names {list(row)}, but the first item has {list(variables)}")
         # The outer columns keep a row from looking empty, like a comment or like the end of the list.
-        lines.append(SEPARATOR.join([".", *(_cell(name, row[name]) for name in variables), "."]))
+        lines.append(SEPARATOR.join([".", *(_cell(name, row[name], literal) for name in variables), "."]))
     return assignments({name: f"$({variable})" for name, variable in variables.items()}) + "\n".join(lines) + "\n)\n"
 
 
-def _cell(name: str, value: object) -> str:
+def _cell(name: str, value: object, literal: bool) -> str:
     text = text_of(name, value)
-    if "\n" in text or SEPARATOR in text or "$$(" in text:
+    if "\n" in text or SEPARATOR in text or (literal and "$$(" in text):
         raise ValueError(f"the item value {name} = {text!r} cannot contain a newline, U+001F or `$$(`")
     if text != text.strip():
         raise ValueError(f"the item value {name} = {text!r} cannot begin or end with white space")
-    return text.replace("$", "$(DOLLAR)")
+    return text.replace("$", "$(DOLLAR)") if literal else text

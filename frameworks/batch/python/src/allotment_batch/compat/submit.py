@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
@@ -95,7 +94,7 @@ class Submit(Names[str]):
             return f"{submit_file.assignments(self)}queue {self._queue.text(count)}\n"
         if isinstance(itemdata, (str, Mapping)):
             raise TypeError(f"itemdata must yield strings or dictionaries, but is one {type(itemdata).__name__}")
-        return submit_file.assignments(self) + submit_file.queue_statement(count or 1, _items(itemdata))
+        return submit_file.assignments(self) + submit_file.queue_statement(count or 1, _items(itemdata), literal=False)
 
 
 def _queue_arguments(text: str) -> statements.QueueArguments:
@@ -107,7 +106,4 @@ def _items(itemdata: Iterable[Any]) -> Iterator[dict[str, str]]:
         if not isinstance(item, (str, Mapping)):
             raise TypeError(f"itemdata must yield strings or dictionaries, not {type(item).__name__}")
         named = {"Item": item} if isinstance(item, str) else item
-        row = {name: submit_file.text_of(name, value).strip() for name, value in named.items()}
-        if any(re.search(r"\$\w*\(", value) for value in row.values()):
-            warnings.warn("item data contains `$(...)`: Allotment keeps it as text, while HTCondor expands it")
-        yield row
+        yield {name: submit_file.text_of(name, value).strip() for name, value in named.items()}
