@@ -48,6 +48,7 @@ pub(super) const OPTIONS: &[(&str, Takes)] = &[
 ];
 
 /// Where the jobs come from.
+#[expect(clippy::large_enum_variant, reason = "there is one per command")]
 enum Source<'a> {
     Queue(Batch),
     Log(&'a str),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::event_log::{Event, Reader, code};
 use super::log_state::LogState;
@@ -35,7 +35,7 @@ pub(super) async fn run(words: &Words) -> anyhow::Result<ExitCode> {
     }
     let echo = Echo::of(words)?;
     let timeout = timeout.map(|seconds| Duration::from_secs(seconds as u64));
-    let (start, mut reader) = (Instant::now(), Reader::open(Path::new(file))?);
+    let (start, mut reader) = (crate::clock::now(), Reader::open(Path::new(file))?);
     let mut state = LogState::default();
     loop {
         while let Some(event) = reader.read()? {

@@ -23,6 +23,7 @@ const ACCOUNTS_LEN_MAX: u64 = 4 << 20;
 
 /// The files of an image.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "there is one per launch")]
 pub(super) enum Contents {
     /// In the store.
     Stored(Pulled),

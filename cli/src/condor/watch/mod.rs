@@ -90,7 +90,7 @@ pub(super) async fn run(ctx: &Context, words: &Words) -> anyhow::Result<ExitCode
             } else {
                 output::text(&text)?;
             }
-            (printed_at, n_lines) = (Some(Instant::now()), text.lines().count());
+            (printed_at, n_lines) = (Some(crate::clock::now()), text.lines().count());
         }
         if let Some(Condition { name, code, .. }) = met {
             output::line(&format!(

@@ -112,7 +112,9 @@ impl Core {
             return Some(Stop::Done);
         };
         let is_full = self.jobs.len() as u64 >= self.settings.queue_max;
-        factory.stop(cluster).or(is_full.then_some(Stop::QueueFull))
+        factory
+            .stop(cluster)
+            .or_else(|| is_full.then_some(Stop::QueueFull))
     }
 
     /// Creates all jobs for which there is room.

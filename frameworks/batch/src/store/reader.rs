@@ -22,12 +22,14 @@ pub struct Past {
     pub cluster: Arc<Cluster>,
 }
 
+type Numbered = (u32, Arc<Cluster>);
+
 /// The reading side; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Reader {
     pub(super) db: Arc<Database>,
     /// The latest cluster with job tables that was read. Indexing one takes too long for every call.
-    pub(super) large: Arc<Mutex<Option<(u32, Arc<Cluster>)>>>,
+    pub(super) large: Arc<Mutex<Option<Numbered>>>,
 }
 
 impl Reader {

@@ -119,7 +119,8 @@ impl Compactor<'_> {
             let is_it = |known: &str| known.eq_ignore_ascii_case(name);
             let item = variables.iter().rposition(|variable| is_it(variable));
             let is_proc = is_it("process") || is_it("procid");
-            item.map(Source::Item).or(is_proc.then_some(Source::Proc))
+            item.map(Source::Item)
+                .or_else(|| is_proc.then_some(Source::Proc))
         };
         let sources = columns.iter().map(source);
         self.sources = sources.map(|s| s.unwrap_or(Source::Expansion)).collect();
@@ -282,18 +283,45 @@ fn marked(columns: &[Column], values: &[Cow<'_, str>]) -> Vec<String> {
 /// No command that copies text gives a meaning to a word's characters. The exceptions count as
 /// punctuation: a slash at either end, the scheme of a URL, and `/dev/null`.
 fn cut(value: &str, is_text: bool, mut part: impl FnMut(&str, &str)) {
-    let is_plain =
-        |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '/' | '+' | '@' | '%' | '~');
     let (mut done, mut at) = (0, 0);
-    while is_text && let Some(start) = value[at..].find(|c| is_plain(c) && c != '/') {
-        let start = at + start;
-        let rest = &value[start..];
-        at = start + rest.find(|c| !is_plain(c)).unwrap_or(rest.len());
-        let word = value[start..at].trim_end_matches('/');
-        if !word.ends_with("null") && !value[at..].starts_with("://") {
-            part(&value[done..start], word);
-            done = start + word.len();
+    while is_text && let Some(c) = value[at..].chars().next() {
+        let start = at;
+        at += word_length(&value[at..]);
+        if at == start {
+            at += c.len_utf8();
+            continue;
+        }
+        let plain = value[start..at].trim_start_matches('/');
+        let word = plain.trim_end_matches('/');
+        if !word.is_empty() && !word.ends_with("null") && !value[at..].starts_with("://") {
+            part(&value[done..at - plain.len()], word);
+            done = at - plain.len() + word.len();
         }
     }
     part(&value[done..], "");
+}
+
+/// How many bytes at the start of `text` can belong to a word.
+fn word_length(text: &str) -> usize {
+    const PLAIN: [bool; 256] = {
+        let (mut plain, mut byte) = ([false; 256], 0_u8);
+        while byte.is_ascii() {
+            plain[byte as usize] = byte.is_ascii_alphanumeric()
+                || matches!(byte, b'_' | b'-' | b'.' | b'/' | b'+' | b'@' | b'%' | b'~');
+            byte += 1;
+        }
+        plain
+    };
+    let (bytes, mut at) = (text.as_bytes(), 0);
+    while let Some(byte) = bytes.get(at) {
+        if PLAIN[usize::from(*byte)] {
+            at += 1;
+            continue;
+        }
+        match text[at..].chars().next() {
+            Some(c) if c.is_alphanumeric() => at += c.len_utf8(),
+            _ => break,
+        }
+    }
+    at
 }
