@@ -85,6 +85,13 @@ fn jobs_run_as_their_owners_and_reach_only_their_files() {
     }
     pool.until("condor_q -allusers -af HoldReasonCode", "7\n13\n13\n");
     assert_eq!(pool.run("cat roots/*").ok(), "secret\n");
+    by(
+        &pool,
+        "nobody",
+        "condor_submit executable=/bin/true initialdir=../daemon -queue 1 < /dev/null",
+    )
+    .ok();
+    pool.until("condor_q -allusers -af HoldReasonCode", "13\n14\n");
     // What the queue keeps for him lies where he cannot get.
     submit("output=far -spool -append should_transfer_files=YES").ok();
     pool.until("condor_q -allusers -af JobStatus", "4\n");

@@ -28,8 +28,14 @@ const INTERPRETER: &str = "{ read -r _condor_a _condor_b _condor_c < \"$0\"; } 2
     case $_condor_a in '#!'*) _condor_a=${_condor_a#??}; \
     [ -x \"${_condor_a:=$_condor_b}\" ] || fail interpreter \"$_condor_a\";; esac; ";
 
-/// A program without a directory is looked for in the initial directory before `PATH`.
-const LOCAL_FIRST: &str = "[ -f \"$0\" ] && [ -x \"$0\" ] && exec \"$PWD/$0\" \"$@\"; ";
+const EXECUTABLE: &str = "[ -x \"$0\" ] || fail program \"$0\"; ";
+
+const ENTER: &str = "cd -- \"$_CONDOR_JOB_IWD\" || fail directory \"$_CONDOR_JOB_IWD\"; \
+    _condor_dir=$OLDPWD; unset OLDPWD; ";
+
+/// A program in the working directory is started by its absolute path, as under HTCondor.
+const LOCAL_FIRST: &str = "_condor_a=$PWD/${0#./}; \
+    [ -f \"$_condor_a\" ] && [ -x \"$_condor_a\" ] && exec \"$_condor_a\" \"$@\"; ";
 
 fn is_system_tool(path: &str) -> bool {
     path.starts_with("/bin/") || path.starts_with("/usr/bin/")
@@ -76,8 +82,7 @@ pub(super) fn command(
         env.insert("_CONDOR_ADS_MACHINE".to_owned(), machine);
     }
     if let Some(folder) = program.folder {
-        script +=
-            "cd -- \"$_CONDOR_JOB_IWD\" || fail directory \"$_CONDOR_JOB_IWD\"; unset OLDPWD; ";
+        script += "[ -x \"$_CONDOR_JOB_IWD/.\" ] || fail directory \"$_CONDOR_JOB_IWD\"; ";
         env.insert("_CONDOR_JOB_IWD".to_owned(), folder);
     }
     if let Some(stdin) = program.stdin {
@@ -107,19 +112,25 @@ pub(super) fn command(
             arguments: program.arguments,
         };
     }
-    let (check, path) = match program.path.split_once('/') {
-        Some((".", _)) => ("[ -x \"$0\" ]", "$PWD/${0#./}"),
-        Some(_) => ("[ -x \"$0\" ]", "$0"),
-        None => ("command -v \"$0\" > /dev/null", "$0"),
+    let path = &program.path;
+    let checks = match path.contains('/') {
+        true if is_system_tool(path) => EXECUTABLE.to_owned(),
+        true => format!("{EXECUTABLE}{INTERPRETER}"),
+        false => "command -v \"$0\" > /dev/null || fail program \"$0\"; ".to_owned(),
     };
-    if program.path.contains('/') && !is_system_tool(&program.path) {
-        script += INTERPRETER;
-    } else if is_in_place && !program.path.contains('/') {
-        script += LOCAL_FIRST;
-    }
+    let checks = checks.as_str();
+    // The job's user may be unable to reach the sandbox by its path, so it is left last.
+    let steps = match (is_in_place, path.starts_with('/'), path.contains('/')) {
+        (true, true, _) => [checks, ENTER, ""],
+        (true, false, true) => [ENTER, checks, ""],
+        (true, false, false) => [ENTER, LOCAL_FIRST, checks],
+        (false, ..) if path.starts_with("./") => [checks, LOCAL_FIRST, ""],
+        (false, ..) => [checks, "", ""],
+    };
     let script = format!(
-        "_condor_dir=$PWD; fail() {{ e=2; [ -e \"$2\" ] && e=13; : > \"$_condor_dir/{FAILED}$1_$e\"; \
-         exit 1; }}; {script}{check} || fail program \"$0\"; exec \"{path}\" \"$@\""
+        "_condor_dir=.; fail() {{ e=2; [ -e \"$2\" ] && e=13; true > \"$_condor_dir/{FAILED}$1_$e\"; \
+         exit 1; }}; {script}{}exec \"$0\" \"$@\"",
+        steps.concat()
     );
     let mut line = vec!["-c".to_owned(), script, program.path];
     line.extend(program.arguments);
