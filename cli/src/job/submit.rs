@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use allotment_batch::submit::{self, Form, Machine, Submission, SubmitError};
 use allotment_proto::allot::{
-    ClusterSubmission, FileTransfer, JobSpec, JobVariable, ProcRun, ReserveClustersRequest,
-    StringList, SubmitJobsRequest, SubmittedCluster, WaitJobsRequest,
+    ClusterSubmission, JobSpec, JobVariable, ProcRun, ReserveClustersRequest, StringList,
+    SubmitJobsRequest, SubmittedCluster, WaitJobsRequest,
 };
 use anyhow::Context as _;
 use prost::Message as _;
@@ -185,7 +185,6 @@ pub(super) async fn run(ctx: &Context, args: Run) -> anyhow::Result<ExitCode> {
             items: words.collect(),
         }),
         transfer_executable: Some(false),
-        file_transfer: Some(FileTransfer::Yes.into()),
         output: absolute(args.stdout),
         error: absolute(args.stderr),
         log: absolute(args.log),

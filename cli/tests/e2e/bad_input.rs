@@ -186,7 +186,7 @@ const SUBMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "self.sub",
-        "executable = /bin/true\nx = $(x)\narguments = $(x)\nqueue\n",
+        "executable = /bin/true\nx = $(y)\ny = $(x)\narguments = $(x)\nqueue\n",
         "refers to itself",
     ),
 ];

@@ -211,7 +211,9 @@ fn scripts_find_what_they_look_for_in_what_is_printed() {
         "1\n1\n"
     );
     let held = "condor_q -constraint 'JobStatus == 5' -af HoldReason Stage RequestMemory";
-    assert_eq!(pool.run(held).ok(), "a look two 64\n");
+    let user = pool.run("id -un").ok();
+    let expected = format!("a look (by user {}) two 64\n", user.trim());
+    assert_eq!(pool.run(held).ok(), expected);
     assert_eq!(
         pool.run("condor_release 2 && condor_rm 2").ok(),
         "All jobs in cluster 2 have been released\n\

@@ -74,7 +74,8 @@ fn who_started_a_task_hears_that_its_disk_was_full() {
     );
 
     let submit_file = "executable = /bin/sh\ntransfer_executable = false\n\
-                       arguments = \"-c 'echo more > more'\"\nrequest_memory = 32\nqueue\n";
+                       arguments = \"-c 'echo more > more'\"\nrequest_memory = 32\n\
+                       should_transfer_files = YES\nqueue\n";
     std::fs::write(folder.path().join("job.sub"), submit_file).unwrap();
     allot(&["job", "submit", "job.sub"]).ok();
     allot(&["job", "wait", "1"]);

@@ -125,7 +125,7 @@ fn output_comes_home_from_an_agent_that_came_back_at_another_address() {
         .submit(
             "executable = /bin/sh\ntransfer_executable = false\n\
              arguments = \"-c 'while ! test -e go; do sleep 0.05; done; echo done'\"\n\
-             output = o\nrequest_memory = 16\nqueue\n",
+             output = o\nrequest_memory = 16\nshould_transfer_files = YES\nqueue\n",
         )
         .ok();
     eventually("it runs", || {

@@ -78,6 +78,8 @@ impl Sharing {
         let directory = match mode {
             FileTransfer::No => true,
             FileTransfer::Yes => false,
+            // Earlier clients leave the mode out, and their jobs count on a sandbox.
+            FileTransfer::IfNeeded if spec.file_transfer.is_none() => false,
             FileTransfer::IfNeeded => {
                 is_plain && is_shared && (in_domain.is_some() || !expects_transfer(spec))
             }

@@ -238,6 +238,7 @@ impl<'a> Builder<'a> {
             spec.transfer_executable = Some(false);
             require(&mut spec, "SharesFiles");
         }
+        spec.set_file_transfer(crate::core::job::file_transfer(&spec));
         spec.machine_macros = reader.macros.take_machine_macros().then_some(true);
         self.read_transfers(reader, &mut spec);
         self.place_image(reader, &mut spec);

@@ -75,6 +75,13 @@ fn a_job_starts_in_its_initial_directory_where_files_are_shared() {
 }
 
 #[test]
+fn a_job_of_an_earlier_client_keeps_its_sandbox() {
+    let mut queue = Queue::with(sharing(None, true), Default::default());
+    let task = queue.submit(super::common::spec(), 1).offer(ROOM).remove(0);
+    assert_eq!(task.env["_CONDOR_JOB_IWD"], "${MESOS_SANDBOX}");
+}
+
+#[test]
 fn a_restarted_queue_does_not_overwrite_what_a_run_wrote_itself() {
     let ((mut queue, task), folder) = (started(""), tempfile::tempdir().unwrap());
     queue.restart(folder.path(), settings());
