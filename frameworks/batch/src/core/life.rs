@@ -136,7 +136,7 @@ impl Core {
         let image = image.and_then(|cluster| cluster.image(key.proc));
         let (is_evicted, has_started) = (running.eviction.is_some(), running.run.started.is_some());
         let meaning = match meaning(&update, image) {
-            // Whoever killed it, it had its grace period to save its state.
+            // Every kill has a grace period, in which the job can save its state.
             Meaning::Lost(reason)
                 if update.state == TaskState::TaskKilled
                     && has_started
