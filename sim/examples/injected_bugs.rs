@@ -1,5 +1,5 @@
 //! Looks for the first seed that finds each injected bug and prints the table of
-//! `sim/tests/injected_bugs.rs`.
+//! `sim/tests/it/injected_bugs.rs`.
 //!
 //!     cargo run --release -p allotment-sim --example injected_bugs [SEEDS] [BUG…]
 //!

@@ -1,4 +1,4 @@
-//! An agent hangs on a new cluster. The timing is tested in `master/tests/core/detection.rs`.
+//! An agent hangs on a new cluster. The timing is tested in `master/tests/it/core/detection.rs`.
 
 use crate::common::eventually;
 use crate::site::Site;

@@ -7,6 +7,7 @@
 mod accounting;
 mod agent_failure;
 mod apps;
+mod architecture;
 mod bad_input;
 mod balancer;
 mod batch;

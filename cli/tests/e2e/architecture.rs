@@ -1,0 +1,151 @@
+//! `ARCHITECTURE.md` and the pages under `docs/` name functions, files and folders; here they are
+//! looked up, so that whoever moves or renames one hears which line to mend.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn page(name: &str) -> String {
+    std::fs::read_to_string(root().join(name)).unwrap()
+}
+
+/// What stands between backticks.
+fn quoted(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`').skip(1).step_by(2)
+}
+
+/// The tables whose last column is a file: the functions of each row, and where they should be.
+fn steps(page: &str) -> Vec<(Vec<&str>, &str)> {
+    let rows = page.lines().filter_map(|line| {
+        let cells: Vec<&str> = line
+            .strip_prefix('|')?
+            .strip_suffix('|')?
+            .split('|')
+            .collect();
+        let [_, functions, file] = cells[..] else {
+            return None;
+        };
+        let file = quoted(file).next().filter(|file| file.ends_with(".rs"))?;
+        Some((quoted(functions).collect(), file))
+    });
+    rows.collect()
+}
+
+fn defines(source: &str, function: &str) -> bool {
+    let start = format!("fn {function}");
+    let mut rests = source.split(&start).skip(1);
+    rests.any(|rest| rest.starts_with(['(', '<']))
+}
+
+#[test]
+fn every_step_of_a_walk_is_where_the_map_says() {
+    let map = page("ARCHITECTURE.md");
+    let steps = steps(&map);
+    assert!(steps.len() > 40, "the walks are gone: {steps:?}");
+    let mut wrong = Vec::new();
+    for (functions, file) in steps {
+        let source = std::fs::read_to_string(root().join(file)).unwrap_or_default();
+        assert!(!functions.is_empty(), "a step in {file} names no function");
+        let missing = functions.into_iter().filter(|name| !defines(&source, name));
+        wrong.extend(missing.map(|name| format!("{name} is not in {file}")));
+    }
+    assert!(
+        wrong.is_empty(),
+        "mend ARCHITECTURE.md:\n{}",
+        wrong.join("\n")
+    );
+}
+
+#[test]
+fn every_folder_is_on_the_map() {
+    let map = page("ARCHITECTURE.md");
+    let headings = map.lines().filter(|line| line.starts_with("### `"));
+    let named: BTreeSet<&str> = headings
+        .flat_map(quoted)
+        .map(|folder| folder.trim_end_matches('/'))
+        .collect();
+    let manifest = page("Cargo.toml");
+    let (members, _) = manifest.split_once("default-members").unwrap();
+    let members = members
+        .split('"')
+        .skip(1)
+        .step_by(2)
+        .filter(|member| *member != "3");
+    let unnamed: Vec<&str> = members
+        .filter(|member| !named.contains(member) && !member.starts_with("examples/"))
+        .collect();
+    assert_eq!(
+        unnamed, [""; 0],
+        "crates without a section in ARCHITECTURE.md"
+    );
+}
+
+/// The pages that name files of this repository.
+fn pages() -> Vec<String> {
+    let mut pages = vec!["README.md".to_owned(), "ARCHITECTURE.md".to_owned()];
+    for folder in ["docs", "docs/design"] {
+        for entry in std::fs::read_dir(root().join(folder)).unwrap() {
+            let name = entry.unwrap().file_name().into_string().unwrap();
+            if name.ends_with(".md") {
+                pages.push(format!("{folder}/{name}"));
+            }
+        }
+    }
+    pages
+}
+
+#[test]
+fn every_path_that_a_page_names_is_there() {
+    let mut wrong = Vec::new();
+    for name in pages() {
+        let text = page(&name);
+        // A block of commands has fences of its own, and paths of whoever types them.
+        let prose = text.split("```").step_by(2);
+        for path in prose.flat_map(quoted) {
+            let Some((first, _)) = path.split_once('/') else {
+                continue;
+            };
+            // What a build makes is there only after it.
+            let is_ours = !["", "target"].contains(&first)
+                && root().join(first).is_dir()
+                && !path.contains([' ', '*', '{', '<', '$']);
+            if is_ours && !root().join(path).exists() {
+                wrong.push(format!("{name}: {path}"));
+            }
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "these are not there:\n{}",
+        wrong.join("\n")
+    );
+}
+
+#[test]
+fn every_design_page_has_the_same_parts() {
+    let parts = [
+        "## Example",
+        "## Where in the code",
+        "## How it works",
+        "## When things fail",
+        "## Limits",
+    ];
+    for name in pages().iter().filter(|name| name.contains("/design/")) {
+        let text = page(name);
+        let found: Vec<&str> = text
+            .lines()
+            .filter(|line| line.starts_with("## "))
+            .collect();
+        assert_eq!(found, parts, "{name}");
+    }
+}
+
+#[test]
+fn a_function_is_found_by_its_whole_name() {
+    let source = "pub(super) fn launch_group(&self) {}\nfn read<T>(x: T) {}";
+    assert!(defines(source, "launch_group") && defines(source, "read"));
+    assert!(!defines(source, "launch"));
+}

@@ -1,0 +1,15 @@
+//! Integration tests of the SDK. One binary, so that they link once.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod compat;
+mod driver;
+mod election;
+mod fake_master;
+mod harness;
+mod master;
+mod outside;
+mod sandboxes;
+mod scripted;
+mod session;
+mod sweep;

@@ -1,0 +1,60 @@
+//! The guide's `Cargo.toml`, as it stands there, builds its examples outside of this checkout.
+
+use std::path::Path;
+use std::process::Command;
+
+const GUIDE: &str = include_str!("../../../docs/writing-a-framework.md");
+
+/// The first block of TOML.
+fn cargo_toml() -> &'static str {
+    let (_, block) = GUIDE.split_once("```toml\n").unwrap();
+    block.split_once("```").unwrap().0
+}
+
+#[test]
+fn the_cargo_toml_of_the_guide_builds_its_examples_outside_of_the_checkout() {
+    let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    // Not below the checkout: whatever is there belongs to its workspace.
+    let outside = tempfile::tempdir().unwrap();
+    let package = outside.path().join("sweep");
+    // What comes from crates.io is compiled by the first run alone.
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("outside");
+    std::fs::create_dir_all(package.join("src/bin")).unwrap();
+    std::os::unix::fs::symlink(checkout, outside.path().join("allotment")).unwrap();
+    std::fs::write(package.join("Cargo.toml"), cargo_toml()).unwrap();
+    for (example, place) in [
+        ("frameworks/sweep.rs", "src/main.rs"),
+        ("frameworks/counters.rs", "src/bin/counters.rs"),
+        ("executors/counter.rs", "src/bin/counter.rs"),
+    ] {
+        let example = checkout.join("examples").join(example);
+        std::fs::copy(example, package.join(place)).unwrap();
+    }
+    // The versions that are here already; a user's cargo takes the newest.
+    std::fs::copy(checkout.join("Cargo.lock"), package.join("Cargo.lock")).unwrap();
+
+    let built = Command::new(env!("CARGO"))
+        .args(["build", "--quiet", "--offline"])
+        .current_dir(&package)
+        .env("CARGO_TARGET_DIR", &target)
+        // Debug information is half of the work and of the disk.
+        .env("CARGO_PROFILE_DEV_DEBUG", "false")
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&built.stderr);
+    assert!(built.status.success(), "{said}");
+
+    for (program, expected) in [
+        ("sweep", "usage: sweep MASTER"),
+        ("counters", "usage: counters MASTER"),
+        // No agent started it.
+        ("counter", "MESOS_FRAMEWORK_ID is not set"),
+    ] {
+        let ran = Command::new(target.join("debug").join(program))
+            .env_remove("MESOS_FRAMEWORK_ID")
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&ran.stderr);
+        assert!(said.contains(expected), "{said}");
+    }
+}

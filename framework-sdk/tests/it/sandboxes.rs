@@ -1,0 +1,163 @@
+//! Sandboxes by agent, against the real master: agents move, go away and leave.
+
+use crate::scripted::{ScriptedAgent, master};
+use allotment_framework_sdk::sandbox::{Sandboxes, SandboxesError, Window};
+use allotment_proto::allot;
+use allotment_proto::allot::sandbox_server::{Sandbox, SandboxServer};
+use allotment_types::{AgentId, FrameworkId, TaskId};
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::{Request, Response, Status};
+
+/// The port of an agent that has one task, `t`, whose `stdout` is its own name.
+struct Port(&'static str);
+
+#[tonic::async_trait]
+impl Sandbox for Port {
+    type ReadStream =
+        futures_util::stream::Iter<std::vec::IntoIter<Result<allot::SandboxChunk, Status>>>;
+
+    async fn read(
+        &self,
+        request: Request<allot::SandboxReadRequest>,
+    ) -> Result<Response<Self::ReadStream>, Status> {
+        let request = request.into_inner();
+        if request.task_id != "t" {
+            return Err(Status::not_found(format!("no task {}", request.task_id)));
+        }
+        let chunk = allot::SandboxChunk {
+            data: self.0.into(),
+            ..Default::default()
+        };
+        Ok(Response::new(futures_util::stream::iter(vec![Ok(chunk)])))
+    }
+
+    async fn list(
+        &self,
+        _: Request<allot::SandboxListRequest>,
+    ) -> Result<Response<allot::SandboxListResponse>, Status> {
+        Ok(Response::new(allot::SandboxListResponse::default()))
+    }
+}
+
+/// Something that serves at an address until it is stopped.
+struct Served {
+    url: String,
+    stop: oneshot::Sender<()>,
+    server: tokio::task::JoinHandle<()>,
+}
+
+impl Served {
+    async fn start(name: &'static str) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let (stop, stopped) = oneshot::channel::<()>();
+        let server = tonic::transport::Server::builder()
+            .add_service(SandboxServer::new(Port(name)))
+            .serve_with_incoming_shutdown(TcpListenerStream::new(listener), async {
+                let _ = stopped.await;
+            });
+        let server = tokio::spawn(async { server.await.unwrap() });
+        Self { url, stop, server }
+    }
+
+    /// Returns once its connections are closed, too.
+    async fn stop(self) {
+        self.stop.send(()).unwrap();
+        self.server.await.unwrap();
+    }
+}
+
+struct Reader {
+    sandboxes: Sandboxes,
+    agent: AgentId,
+}
+
+impl Reader {
+    async fn reads(&self, task: &str) -> Result<String, SandboxesError> {
+        let framework: FrameworkId = "F1".parse().unwrap();
+        let task: TaskId = task.parse().unwrap();
+        let read = self
+            .sandboxes
+            .read_text(&self.agent, &framework, &task, "stdout", 100);
+        read.await
+    }
+}
+
+const HAS: &str = "cpus:1; mem:64";
+
+#[tokio::test]
+async fn an_agent_that_came_back_elsewhere_is_found_there() {
+    let folder = tempfile::tempdir().unwrap();
+    let master = master(folder.path(), 0).await;
+    let before = Served::start("before").await;
+    let agent = ScriptedAgent::register_at(&master, HAS, &before.url, None).await;
+    let id = agent.id.clone();
+    let reader = Reader {
+        sandboxes: Sandboxes::new(&[master.url().to_owned()]).unwrap(),
+        agent: id.value.parse().unwrap(),
+    };
+    assert_eq!(reader.reads("t").await.unwrap(), "before");
+    assert!(matches!(
+        reader.reads("never-ran").await,
+        Err(SandboxesError::NotFound(_))
+    ));
+
+    // Away: whatever is wrong, it is worth waiting for.
+    drop(agent);
+    before.stop().await;
+    let away = reader.reads("t").await.unwrap_err();
+    assert!(away.is_temporary(), "{away}");
+
+    let after = Served::start("after").await;
+    let agent = ScriptedAgent::register_at(&master, HAS, &after.url, Some(id)).await;
+    assert_eq!(reader.reads("t").await.unwrap(), "after");
+
+    agent.unregisters().await;
+    after.stop().await;
+    let gone = reader.reads("t").await;
+    assert!(matches!(gone, Err(SandboxesError::Gone(_))), "{gone:?}");
+    master.stop().await;
+}
+
+#[tokio::test]
+async fn another_agent_at_the_old_address_is_not_believed() {
+    let folder = tempfile::tempdir().unwrap();
+    let master = master(folder.path(), 0).await;
+    let other = Served::start("another").await;
+    let agent = ScriptedAgent::register_at(&master, HAS, &other.url, None).await;
+    let reader = Reader {
+        sandboxes: Sandboxes::new(&[master.url().to_owned()]).unwrap(),
+        agent: agent.id.value.parse().unwrap(),
+    };
+    drop(agent);
+    // The master may notice a moment later; then only the agent itself could say "not found".
+    let said = loop {
+        match reader.reads("of-the-agent-that-left").await.unwrap_err() {
+            SandboxesError::NotFound(_) => tokio::task::yield_now().await,
+            said => break said,
+        }
+    };
+    assert!(said.is_temporary(), "{said}");
+    master.stop().await;
+}
+
+#[tokio::test]
+async fn without_a_master_the_agent_counts_as_away() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let nobody = listener.local_addr().unwrap().to_string();
+    drop(listener);
+    let sandboxes = Sandboxes::new(std::slice::from_ref(&nobody)).unwrap();
+    let (agent, framework, task) = (
+        "A1".parse().unwrap(),
+        "F1".parse().unwrap(),
+        "t".parse().unwrap(),
+    );
+    let read = sandboxes.read(&agent, &framework, &task, "stdout", Window::default());
+    let Err(error) = read.await else {
+        panic!("nobody is there");
+    };
+    assert!(error.is_temporary(), "{error}");
+    assert!(error.to_string().contains(&nobody), "{error}");
+}

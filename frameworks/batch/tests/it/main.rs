@@ -1,0 +1,16 @@
+//! Integration tests of the batch framework. One binary, so that they link once.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod common;
+mod containers;
+mod crash;
+mod event_log;
+mod macros;
+mod oracle;
+mod policies;
+mod refusals;
+mod scenarios;
+mod store;
+mod tables;
+mod trouble;

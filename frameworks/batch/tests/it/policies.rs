@@ -1,0 +1,408 @@
+//! What jobs do by themselves as their submitters said, and what they share.
+
+mod edits;
+mod factory;
+mod parallel;
+mod sharing;
+
+use std::time::Duration;
+
+use crate::common::{Queue, exited, key, update};
+use allotment_batch::core::{Action, Answer, Input};
+use allotment_batch::submit::{self, Machine};
+use allotment_framework_sdk::Update;
+use allotment_framework_sdk::api::{Reason, TaskState};
+use allotment_proto::allot::{JobSelection, JobSpec, TaskExit};
+use allotment_types::{Attribute, AttributeValue, Fixed};
+
+/// The jobs of a submit file with these lines.
+fn submitted(queue: &mut Queue, lines: &str) {
+    let machine = Machine::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
+    let text = format!("executable = /bin/true\n{lines}\n");
+    let submission = submit::expand(&text, "job.sub", "u", 1, &machine).unwrap();
+    let mut clusters = submission.clusters;
+    for cluster in &mut clusters {
+        cluster.cluster = None;
+    }
+    queue.step(Input::Submit {
+        ticket: 0,
+        request: allotment_proto::allot::SubmitJobsRequest { clusters },
+    });
+    assert!(matches!(queue.answers()[..], [Answer::Submitted(_)]));
+}
+
+fn hold_code(queue: &Queue) -> Option<u32> {
+    queue.core.show(key(1, 0)).unwrap().hold_code
+}
+
+/// Runs the only job once, to this exit code.
+fn run(queue: &mut Queue, code: i32) -> String {
+    let task = queue.offer("cpus:1; mem:4096; gpus:1").remove(0);
+    queue.update(exited(&task.id, code));
+    queue.state(1, 0)
+}
+
+#[test]
+fn what_becomes_of_a_run_is_for_the_submitter_to_say() {
+    let cases: [(&str, &[(i32, &str)]); 6] = [
+        ("on_exit_hold = ExitCode == 3", &[(0, "gone")]),
+        ("on_exit_hold = ExitCode == 3", &[(3, "held")]),
+        (
+            "on_exit_remove = ExitCode == 0",
+            &[(1, "idle"), (0, "gone")],
+        ),
+        ("on_exit_remove = Nobody == 0", &[(0, "gone")]),
+        (
+            "max_retries = 1\non_exit_remove = ExitCode == 5",
+            &[(1, "idle"), (1, "gone")],
+        ),
+        ("retry_until = ExitCode > 4", &[(1, "idle"), (5, "gone")]),
+    ];
+    for (lines, runs) in cases {
+        let mut queue = Queue::new();
+        submitted(&mut queue, &format!("{lines}\nqueue"));
+        for (code, state) in runs {
+            assert_eq!(run(&mut queue, *code), *state, "{lines} after {code}");
+        }
+    }
+    let mut queue = Queue::new();
+    let lines = "on_exit_hold = true\non_exit_hold_reason = strcat(\"code \", ExitCode)\n\
+                 on_exit_hold_subcode = 7\nqueue";
+    submitted(&mut queue, lines);
+    run(&mut queue, 3);
+    let view = queue.core.show(key(1, 0)).unwrap();
+    assert_eq!((view.hold_code, view.hold_subcode), (Some(3), Some(7)));
+    assert_eq!(view.reason.as_deref(), Some("code 3"));
+}
+
+#[test]
+fn periodic_policies_are_looked_at_every_quarter_minute() {
+    let wait = |queue: &mut Queue, seconds| {
+        queue.now = queue.now + Duration::from_secs(seconds);
+        queue.step(Input::Tick);
+    };
+    let mut queue = Queue::new();
+    submitted(
+        &mut queue,
+        "periodic_hold = (JobStatus == 2) && (time() - JobStartDate) > 100\n\
+         periodic_release = HoldReasonCode == 3 && (time() - EnteredCurrentStatus) > 50\n\
+         periodic_remove = NumJobStarts > 1\nqueue",
+    );
+    assert!(queue.core.next_deadline().is_some());
+    let task = queue.offer("cpus:1; mem:128").remove(0);
+    queue.update(update(&task.id, TaskState::TaskRunning));
+    wait(&mut queue, 60);
+    assert_eq!(queue.state(1, 0), "running");
+    wait(&mut queue, 60);
+    assert_eq!(
+        (queue.state(1, 0).as_str(), hold_code(&queue)),
+        ("held", Some(3))
+    );
+    wait(&mut queue, 60);
+    assert_eq!(queue.state(1, 0), "idle");
+    queue.offer("cpus:1; mem:128");
+    wait(&mut queue, 20);
+    assert_eq!(queue.state(1, 0), "gone");
+    assert_eq!(queue.core.next_deadline(), None);
+
+    // Whoever holds a job himself releases it himself.
+    let mut queue = Queue::new();
+    submitted(
+        &mut queue,
+        "periodic_release = true\nallowed_job_duration = 30\nqueue",
+    );
+    queue.act(Action::Hold, &[1]);
+    wait(&mut queue, 20);
+    assert_eq!(queue.state(1, 0), "held");
+    queue.act(Action::Release, &[1]);
+    queue.offer("cpus:1; mem:128");
+    wait(&mut queue, 40);
+    assert_eq!(hold_code(&queue), Some(46));
+}
+
+#[test]
+fn a_job_that_needs_more_memory_than_it_asked_for_gets_it() {
+    let exceeded = |queue: &mut Queue| {
+        let task = queue.offer("cpus:1; mem:9999").remove(0);
+        queue.update(Update {
+            reason: Some(Reason::ContainerLimitationMemory),
+            message: Some("its memory is used up".to_owned()),
+            ..update(&task.id, TaskState::TaskFailed)
+        });
+        queue.core.show(key(1, 0)).unwrap()
+    };
+    let mut queue = Queue::new();
+    submitted(
+        &mut queue,
+        "request_memory = 1GB\nretry_request_memory = 2GB\nqueue",
+    );
+    let view = exceeded(&mut queue);
+    assert_eq!((view.state.as_str(), view.memory_mib), ("idle", 2048));
+    assert_eq!(exceeded(&mut queue).state, "held");
+
+    // The idiom from before there was a command for it.
+    let mut queue = Queue::new();
+    submitted(
+        &mut queue,
+        "request_memory = ifthenelse(MemoryUsage =!= undefined, MAX({MemoryUsage * 3/2, 1024}), 1024)\n\
+         periodic_release = HoldReasonCode == 34\nqueue",
+    );
+    assert_eq!(queue.core.show(key(1, 0)).unwrap().memory_mib, 1024);
+    assert_eq!(exceeded(&mut queue).state, "held");
+    queue.now = queue.now + Duration::from_secs(30);
+    queue.step(Input::Tick);
+    let view = queue.core.show(key(1, 0)).unwrap();
+    assert_eq!((view.state.as_str(), view.memory_mib), ("idle", 1536));
+}
+
+#[test]
+fn what_jobs_share_is_never_taken_twice() {
+    let mut queue = Queue::new();
+    submitted(&mut queue, "concurrency_limits = DB:0.5, free\nqueue 10");
+    let first = queue.offer("cpus:20; mem:9999");
+    assert_eq!(first.len(), 4, "two of db, half of one each");
+    assert!(queue.offer("cpus:20; mem:9999").is_empty());
+    queue.update(exited(&first[0].id, 0));
+    let calls = queue.calls();
+    let revived = |call: &allotment_framework_sdk::Call| {
+        matches!(call, allotment_framework_sdk::Call::Revive)
+    };
+    assert!(calls.iter().any(revived), "{calls:?}");
+    assert_eq!(queue.offer("cpus:20; mem:9999").len(), 1);
+
+    let mut queue = Queue::new();
+    submitted(&mut queue, "max_materialize = 3\nqueue 10");
+    submitted(&mut queue, "queue 2");
+    assert_eq!(queue.offer("cpus:20; mem:9999").len(), 5);
+}
+
+#[test]
+fn a_gpu_is_given_to_one_job() {
+    let mut queue = Queue::new();
+    submitted(&mut queue, "request_gpus = 1\nqueue 3");
+    assert!(queue.offer("cpus:8; mem:9999").is_empty());
+    let tasks = queue.offer("cpus:8; mem:9999; gpus:2");
+    assert_eq!(tasks.len(), 2);
+    assert!(tasks[0].resources.to_string().contains("gpus:1"));
+}
+
+#[test]
+fn what_only_the_machine_knows_is_filled_in_there() {
+    let mut queue = Queue::new();
+    submitted(
+        &mut queue,
+        "arguments = $$(Arch) $$(Site:home) $$([Cpus+1])\nqueue",
+    );
+    let task = queue.offer("cpus:4; mem:128").remove(0);
+    let command = format!("{:?}", task.command);
+    let arch = std::env::consts::ARCH.to_uppercase();
+    assert!(
+        command.contains(&format!("\"{arch}\", \"home\", \"5\"")),
+        "{command}"
+    );
+
+    let mut queue = Queue::new();
+    submitted(&mut queue, "arguments = $$(Site)\nqueue");
+    assert!(queue.offer("cpus:4; mem:128").is_empty());
+    let view = queue.core.show(key(1, 0)).unwrap();
+    assert!(view.reason.unwrap().contains("$$(Site:none)"));
+}
+
+#[test]
+fn output_goes_where_it_was_sent() {
+    let mut queue = Queue::new();
+    submitted(
+        &mut queue,
+        "transfer_output_remaps = \"result.txt = r.$(Process) ; logs = old\"\nqueue",
+    );
+    let task = queue.offer("cpus:1; mem:128").remove(0);
+    queue.update(Update {
+        sandbox: Some(crate::common::files(&[("result.txt", 3)])),
+        ..exited(&task.id, 0)
+    });
+    let wanted = queue.transfers().remove(0).wanted.unwrap();
+    let mut files =
+        ["result.txt", "logs/a", "logs2"].map(|name| allotment_batch::core::TransferFile {
+            name: name.to_owned(),
+            size: None,
+            to: format!("/tmp/{name}"),
+            append: false,
+            standard: false,
+            mode: None,
+        });
+    wanted.remap(&mut files);
+    assert_eq!(
+        files.map(|file| file.to),
+        ["/tmp/r.0", "/tmp/old/a", "/tmp/logs2"]
+    );
+}
+
+#[test]
+fn a_run_can_be_ended_and_an_attribute_set() {
+    let mut queue = Queue::new();
+    submitted(&mut queue, "+Stage = 1\nqueue");
+    let task = queue.offer("cpus:1; mem:128").remove(0);
+    queue.update(update(&task.id, TaskState::TaskRunning));
+    queue.act(Action::Vacate, &[1]);
+    assert_eq!(queue.state(1, 0), "idle");
+    let changes = JobSpec {
+        attributes: Some(allotment_proto::allot::JobVariables {
+            items: vec![allotment_proto::allot::JobVariable {
+                name: "stage".to_owned(),
+                value: "2".to_owned(),
+            }],
+        }),
+        ..JobSpec::default()
+    };
+    queue.step(Input::Edit {
+        ticket: 3,
+        selection: JobSelection {
+            clusters: vec![1],
+            ..JobSelection::default()
+        },
+        changes: Box::new(changes),
+    });
+    let view = queue.core.show(key(1, 0)).unwrap();
+    assert_eq!(view.attributes.len(), 1);
+    assert_eq!(view.attributes[0].value, "2");
+    // An exit after that is of a run that is not this job's any more.
+    let late = Update {
+        exit: Some(TaskExit::default()),
+        ..exited(&task.id, 0)
+    };
+    queue.update(late);
+    assert_eq!(queue.state(1, 0), "idle");
+}
+
+/// A cluster of so many endless jobs of this owner.
+fn owned(queue: &mut Queue, owner: &str, jobs: u32) {
+    let mut request = crate::common::cluster(crate::common::spec(), jobs);
+    owner.clone_into(&mut request.clusters[0].owner);
+    queue.step(Input::Submit { ticket: 0, request });
+}
+
+/// How many cores each account has.
+fn cores(queue: &Queue) -> Vec<(String, f64)> {
+    let accounts = queue.core.accounts().into_iter();
+    accounts
+        .map(|account| (account.name, account.cores))
+        .collect()
+}
+
+#[test]
+fn whoever_uses_less_comes_first_and_factors_and_quotas_count() {
+    let mut queue = Queue::new();
+    owned(&mut queue, "alice", 100);
+    owned(&mut queue, "bob", 100);
+    queue.offer("cpus:20; mem:99999");
+    assert_eq!(
+        cores(&queue),
+        [("alice".to_owned(), 10.0), ("bob".to_owned(), 10.0)]
+    );
+
+    let set = |queue: &mut Queue, request| {
+        queue.answers();
+        queue.step(Input::SetAccount { ticket: 5, request });
+        queue.answers().remove(0)
+    };
+    let account = |name: &str| allotment_proto::allot::SetAccountRequest {
+        name: name.to_owned(),
+        ..Default::default()
+    };
+    let mut queue = Queue::new();
+    let double = allotment_proto::allot::SetAccountRequest {
+        factor: Some(3000.0),
+        ..account("bob")
+    };
+    assert!(matches!(
+        set(&mut queue, double),
+        Answer::Acted { changed: 1, .. }
+    ));
+    owned(&mut queue, "alice", 100);
+    owned(&mut queue, "bob", 100);
+    queue.offer("cpus:20; mem:99999");
+    let found = cores(&queue);
+    assert!(found.contains(&("alice".to_owned(), 15.0)), "{found:?}");
+
+    let quota = |surplus| allotment_proto::allot::SetAccountRequest {
+        quota: Some(4.0),
+        surplus: Some(surplus),
+        ..account("physics")
+    };
+    for (surplus, expected) in [(false, 4.0), (true, 15.0)] {
+        let mut queue = Queue::new();
+        set(&mut queue, quota(surplus));
+        submitted(
+            &mut queue,
+            "accounting_group = physics\naccounting_group_user = eve\nqueue 30",
+        );
+        owned(&mut queue, "alice", 5);
+        queue.offer("cpus:20; mem:99999");
+        let found = cores(&queue);
+        assert!(
+            found.contains(&("physics".to_owned(), expected)),
+            "{found:?}"
+        );
+        assert!(found.contains(&("alice".to_owned(), 5.0)), "{found:?}");
+    }
+    let wrong = set(&mut queue, account("a..b"));
+    assert!(matches!(wrong, Answer::Refused(_)));
+}
+
+#[test]
+fn other_resources_are_asked_for_and_max_idle_keeps_jobs_out_of_sight() {
+    let mut queue = Queue::new();
+    submitted(
+        &mut queue,
+        "request_Widgets = 1 + 1\nrequest_memory = max({10, 20})\nmax_idle = 3\nqueue 10",
+    );
+    assert!(queue.offer("cpus:8;mem:1000").is_empty());
+    let tasks = queue.offer("cpus:8;mem:1000;widgets:5");
+    assert_eq!(tasks.len(), 2);
+    assert_eq!(
+        tasks[0].resources,
+        "cpus:1;mem:20;widgets:2".parse().unwrap()
+    );
+    let request = allotment_proto::allot::ListJobsRequest {
+        materialized: Some(true),
+        ..Default::default()
+    };
+    assert_eq!(queue.core.list(&request, 100).0.len(), 5);
+}
+
+#[test]
+fn sums_and_what_the_machine_says_reach_the_names_of_outputs() {
+    let mut queue = Queue::new();
+    submitted(
+        &mut queue,
+        "output = o.$$([$(Process) + 1]).$$(TotalCpus).$$(ClusterId)\nlog = l\nqueue",
+    );
+    // Galaxy looks for three digits.
+    assert!(queue.logged().starts_with("000 (001.000.000) "));
+    assert!(queue.offer("cpus:8;mem:1").is_empty());
+    let task = queue.offer("cpus:1;mem:1000").remove(0);
+    assert_eq!(
+        queue.update(exited(&task.id, 0)).transfers()[0].files[0].to,
+        "/tmp/o.1.8.1"
+    );
+}
+
+#[test]
+fn gpus_are_chosen_by_what_their_agent_says() {
+    let mut queue = Queue::new();
+    submitted(
+        &mut queue,
+        "request_gpus = 1\nrequire_gpus = Capability > 7\ngpus_minimum_memory = 1G\nqueue",
+    );
+    for (capability, launched) in [(6, 0), (8, 1)] {
+        let mut offer = crate::common::offer(1, "A1", "cpus:1;mem:1000;gpus:1");
+        offer.attributes.push(Attribute {
+            name: "Capability".into(),
+            value: AttributeValue::Scalar(Fixed::units(capability)),
+        });
+        assert_eq!(
+            queue.step(Input::Offers(vec![offer])).launched().len(),
+            launched
+        );
+    }
+}

@@ -1,0 +1,118 @@
+//! Attributes that change what a submitted job does.
+
+use std::time::Duration;
+
+use allotment_batch::core::usage::Sample;
+use allotment_batch::core::{Action, Answer, Input};
+use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
+
+use super::submitted;
+use crate::common::{Queue, exited, key, settings};
+
+/// Sets attributes of cluster 1.
+pub(super) fn edit(queue: &mut Queue, attributes: &[(&str, &str)]) -> Answer {
+    let items = attributes.iter().map(|(name, value)| JobVariable {
+        name: (*name).to_owned(),
+        value: (*value).to_owned(),
+    });
+    queue.step(Input::Edit {
+        ticket: 0,
+        selection: JobSelection {
+            clusters: vec![1],
+            ..JobSelection::default()
+        },
+        changes: Box::new(JobSpec {
+            attributes: Some(JobVariables {
+                items: items.collect(),
+            }),
+            ..JobSpec::default()
+        }),
+    });
+    queue.answers().pop().unwrap()
+}
+
+#[test]
+fn the_next_run_gets_the_new_arguments_variables_and_files() {
+    let mut queue = Queue::new();
+    submitted(
+        &mut queue,
+        "arguments = old\nerror = e\nenvironment = B=1\nqueue",
+    );
+    let attributes = [
+        ("Arguments", "\"a 'b c'\""),
+        ("environment", "\"A='x y'\""),
+        ("Out", "\"new\""),
+        ("Iwd", "\"/var\""),
+        ("OnExitHold", "ExitCode == 3"),
+    ];
+    edit(&mut queue, &attributes);
+    let view = queue.core.show(key(1, 0)).unwrap();
+    assert_eq!(view.arguments, ["a", "b c"]);
+    assert_eq!([view.output, view.error], ["/var/new", "/var/e"]);
+    let task = queue.offer("cpus:1; mem:128").remove(0);
+    assert_eq!((&*task.env["A"], task.env.get("B")), ("x y", None));
+    queue.update(exited(&task.id, 3));
+    queue.step(Input::Transferred {
+        task: task.id,
+        outcome: Ok(()),
+    });
+    assert_eq!(queue.state(1, 0), "held");
+}
+
+#[test]
+fn an_edited_periodic_policy_applies_after_a_restart() {
+    let (mut queue, folder) = (Queue::new(), tempfile::tempdir().unwrap());
+    submitted(&mut queue, "hold = true\nqueue");
+    edit(&mut queue, &[("PeriodicRemove", "JobStatus == 5")]);
+    queue.restart(folder.path(), settings());
+    queue.step(Input::Tick);
+    assert_eq!(queue.state(1, 0), "gone");
+}
+
+#[test]
+fn what_would_have_no_effect_is_rejected() {
+    let mut queue = Queue::new();
+    submitted(&mut queue, "queue");
+    for (name, value, part) in [
+        ("Owner", "\"root\"", "cannot be changed"),
+        ("AcctGroup", "\"other\"", "cannot be changed"),
+        ("JobStatus", "2", "cannot be changed"),
+        ("Args", "word", "not a string"),
+        ("Foo", "1 +", "not a ClassAd expression"),
+        ("a\nb", "1", "not an attribute name"),
+        ("TransferOutput", "\"../x\"", "no path in the sandbox"),
+    ] {
+        let Answer::Refused(refusal) = edit(&mut queue, &[(name, value)]) else {
+            panic!("{name} was accepted");
+        };
+        assert!(refusal.to_string().contains(part), "{refusal}");
+    }
+}
+
+#[test]
+fn measured_memory_decides_policies_and_the_next_request() {
+    let mut queue = Queue::new();
+    let lines = "periodic_hold = MemoryUsage > 100\nlog = l\n\
+                 request_memory = ifThenElse(MemoryUsage =?= undefined, 400, 3 * MemoryUsage)\nqueue";
+    submitted(&mut queue, lines);
+    let task = queue.offer("cpus:1; mem:400").remove(0).id;
+    assert!(queue.core.to_measure(queue.now).is_empty());
+    assert_eq!(
+        queue
+            .core
+            .to_measure(queue.now + Duration::from_secs(5))
+            .len(),
+        1
+    );
+    for (mib, state) in [(50, "running"), (40, "running"), (200, "held")] {
+        queue.step(Input::Measured(vec![Sample {
+            task: task.clone(),
+            cpu: Duration::ZERO,
+            memory_bytes: mib << 20,
+        }]));
+        assert_eq!(queue.state(1, 0), state);
+    }
+    queue.act(Action::Release, &[1]);
+    assert_eq!(queue.core.show(key(1, 0)).unwrap().memory_mib, 600);
+    assert_eq!(queue.events(), "000 006 006 012 013");
+}

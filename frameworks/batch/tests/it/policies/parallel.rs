@@ -1,0 +1,107 @@
+//! Parallel jobs: all nodes or none.
+
+use allotment_batch::core::{Action, Core, Input};
+use allotment_batch::store::Store;
+use allotment_framework_sdk::api::Reason;
+use allotment_framework_sdk::{Call, Task};
+
+use super::submitted;
+use crate::common::{Queue, exited, framework, lost, offer, settings};
+
+const THREE: &str = "universe = parallel\nmachine_count = 3\n";
+
+fn offered(queue: &mut Queue, n: u32, cores: u32) -> &mut Queue {
+    let mut offer = offer(n, &format!("A{n}"), &format!("cpus:{cores};mem:1000"));
+    offer.hostname = format!("h{n}");
+    queue.step(Input::Offers(vec![offer]))
+}
+
+fn started(more: &str) -> (Queue, Vec<Task>) {
+    let mut queue = Queue::new();
+    submitted(&mut queue, &format!("{THREE}{more}\nqueue"));
+    assert!(offered(&mut queue, 1, 2).launched().is_empty());
+    let mut tasks = offered(&mut queue, 2, 2).launched();
+    tasks.sort_by_key(|task| task.env["_CONDOR_PROCNO"].clone());
+    (queue, tasks)
+}
+
+fn declines(queue: &mut Queue) -> bool {
+    queue
+        .calls()
+        .iter()
+        .any(|call| matches!(call, Call::Decline { .. }))
+}
+
+#[test]
+fn a_lost_node_takes_the_others_with_it() {
+    let (mut queue, tasks) = started("");
+    assert_eq!(tasks[2].env["_CONDOR_PARALLEL_HOSTS"], "h1,h2,h1");
+    let calls = queue
+        .update(lost(&tasks[1].id, Reason::AgentRemoved))
+        .calls();
+    for other in [&tasks[0], &tasks[2]] {
+        assert!(
+            calls
+                .iter()
+                .any(|call| matches!(call, Call::Kill { task, .. } if *task == other.id))
+        );
+    }
+    assert_eq!((&*queue.state(1, 0), queue.core.running()), ("idle", 0));
+}
+
+#[test]
+fn nodes_are_taken_up_after_a_restart_and_all_are_waited_for() {
+    let (mut queue, tasks) = started("+ParallelShutdownPolicy = \"WAIT_FOR_ALL\"");
+    queue.update(exited(&tasks[1].id, 0));
+    let folder = tempfile::tempdir().unwrap();
+    let open = || Store::open(folder.path(), 10).unwrap();
+    open()
+        .0
+        .commit(std::mem::take(&mut queue.effects.persist))
+        .unwrap();
+    queue.core = Core::recover(settings(), open().1, queue.now);
+    assert_eq!(queue.core.running(), 2);
+    queue
+        .step(Input::Subscribed(framework()))
+        .update(exited(&tasks[0].id, 7));
+    for _ in 0..10 {
+        queue.step(Input::Tick);
+    }
+    assert!(
+        !queue
+            .calls()
+            .iter()
+            .any(|call| matches!(call, Call::Kill { .. }))
+    );
+    assert_eq!(queue.state(1, 0), "running");
+    assert_eq!(
+        queue.update(exited(&tasks[2].id, 0)).ended()[0].exit_code,
+        Some(7)
+    );
+}
+
+#[test]
+fn offers_are_held_only_while_that_can_lead_somewhere() {
+    let (mut queue, _) = started("");
+    submitted(&mut queue, &format!("{THREE}queue"));
+    submitted(&mut queue, "queue");
+    let calls = offered(&mut queue, 2, 1).step(Input::Tick).calls();
+    assert!(
+        !calls
+            .iter()
+            .any(|call| matches!(call, Call::Accept { .. } | Call::Decline { .. })),
+        "{calls:?}"
+    );
+    assert_eq!(
+        queue
+            .act(Action::Remove, &[2])
+            .step(Input::Tick)
+            .launched()
+            .len(),
+        1
+    );
+    queue.answers();
+    submitted(&mut queue, "universe = parallel\nmachine_count = 9\nqueue");
+    assert!(!declines(offered(&mut queue, 3, 1)));
+    assert!(declines(queue.step(Input::Tick)));
+}

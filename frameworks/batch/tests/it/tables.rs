@@ -1,0 +1,171 @@
+//! A job table must describe exactly the jobs that a submit file expands to one by one.
+
+use std::fs;
+use std::path::Path;
+
+use allotment_batch::core::record::{StoredChanges, StoredCluster};
+use allotment_batch::submit::{Form, Machine, Submission, SubmitError, expand_as};
+use allotment_batch::table::Table;
+use allotment_proto::allot::{JobSpec, JobTable};
+use allotment_types::Random;
+
+const ROWS: usize = 1000;
+
+fn expand(form: Form, folder: &Path, text: &str) -> Result<Submission, SubmitError> {
+    let machine = Machine::new(folder.to_owned(), jiff::Timestamp::UNIX_EPOCH);
+    let text = format!("executable = /bin/echo\n{text}\n");
+    expand_as(form, &text, "job.sub", "user1", 7, &machine)
+}
+
+fn jobs(submission: &Submission) -> Vec<JobSpec> {
+    let submitted = submission.clusters[0].clone();
+    let mut stored = StoredCluster {
+        template: Some(submitted.template),
+        tables: submitted.tables,
+        ..StoredCluster::default()
+    };
+    for run in submitted.procs {
+        let (first, changes) = (stored.total, run.changes);
+        stored.runs.push(StoredChanges { first, changes });
+        stored.total += run.count;
+    }
+    let cluster = stored.restore();
+    (0..cluster.total).map(|proc| cluster.spec(proc)).collect()
+}
+
+fn with_list(row: impl FnMut(usize) -> String) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let rows: Vec<String> = (0..ROWS).map(row).collect();
+    fs::write(folder.path().join("list"), rows.join("\n")).unwrap();
+    folder
+}
+
+/// Compares both forms, and returns how many patterns the tables have.
+fn patterns(folder: &Path, text: &str) -> usize {
+    let compact = expand(Form::Tables, folder, text).unwrap();
+    let plain = expand(Form::Changes, folder, text).unwrap();
+    assert_eq!(compact.jobs(), plain.jobs());
+    for (proc, (compact, plain)) in jobs(&compact).iter().zip(&jobs(&plain)).enumerate() {
+        assert_eq!(compact, plain, "job {proc} of {text}");
+    }
+    let tables = compact.clusters[0].tables.iter();
+    tables.map(|table| table.patterns.len()).sum()
+}
+
+#[test]
+fn usual_lists_need_a_few_patterns() {
+    let folder = with_list(|n| format!("/data/run{n}.root {} --seed={n} -v", n % 3 + 1));
+    for (commands, expected) in [
+        ("arguments = $(file) $(rest)\noutput = $Fn(file).out", 1),
+        ("arguments = \"'$(rest)' $(Process) $(Row)\"", 1),
+        ("getenv = true\nenvironment = \"A='$(rest)'\"", 1),
+        ("log = $(Cluster).$INT(Process,%05d).log", 1),
+        ("+File = \"$(file)\"\narguments = $$([$(Process) + 1])", 1),
+        ("request_cpus = $(n)\narguments = $(file) $(n)", 3),
+        ("+N = $(n)\nrequest_memory = N * 100\n+F = \"$(file)\"", 3),
+        ("m1 = a\nm2 = b c\narguments = $(m$(n)) $(file)", 3),
+    ] {
+        let text = format!("{commands}\nqueue file, n, rest from list");
+        assert_eq!(patterns(folder.path(), &text), expected, "{commands}");
+    }
+    let twice =
+        "arguments = $(x)\nqueue x in (a b)\nqueue 2 x from list\nqueue arguments from list";
+    assert_eq!(patterns(folder.path(), twice), 2);
+}
+
+#[test]
+fn any_values_give_the_same_jobs() {
+    const PARTS: [&str; 20] = [
+        "a",
+        "b7",
+        "é",
+        "/",
+        "//",
+        ".",
+        "..",
+        " ",
+        ",",
+        ";",
+        "=",
+        ":",
+        "://",
+        "-",
+        "''",
+        "\\",
+        "null",
+        "dev",
+        "\u{a0}",
+        "\u{FDD0}0\u{FDD1}",
+    ];
+    for (seed, commands) in [
+        "arguments = $(x) $(y)",
+        "arguments = \"$(y)$(x) '$(y)'\"",
+        "environment = \"A='$(x)' B='$(y)'\"",
+        "arguments = $Fnx(y) $Fp(x) $(y:none)\n+Y = \"$(y).\"",
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let mut random = Random::new(seed as u64);
+        let mut part = || PARTS[usize::try_from(random.below(20)).unwrap()];
+        let mut value = || [part(), part(), part()].concat();
+        let folder = with_list(|_| format!("x{}\x1f{}", value(), value()));
+        let text = format!("{commands}\nqueue x, y from list");
+        assert!(patterns(folder.path(), &text) > 10);
+    }
+}
+
+#[test]
+fn paths_that_are_not_plain_keep_their_meaning() {
+    let names = ["out", "/tmp/out", "/dev/null", "./out", "\"quoted\""];
+    let folder = with_list(|n| names[n % names.len()].to_owned());
+    patterns(folder.path(), "output = $(x)\nqueue x from list");
+}
+
+#[test]
+fn each_row_is_checked_unless_materialization_is_late() {
+    let folder = with_list(|n| if n == 900 { "gone" } else { "here" }.to_owned());
+    fs::create_dir(folder.path().join("here")).unwrap();
+    for command in [
+        "transfer_input_files = $(x)",
+        "output = $(x)/o",
+        "initialdir = $(x)",
+    ] {
+        let text = format!("{command}\nqueue x from list");
+        let error = expand(Form::Tables, folder.path(), &text).unwrap_err();
+        assert!(error.problem.contains("/gone"), "{error}");
+        let late = format!("max_materialize = 5\n{text}");
+        assert_eq!(
+            expand(Form::Tables, folder.path(), &late).unwrap().jobs(),
+            ROWS
+        );
+    }
+}
+
+#[test]
+fn random_values_differ_between_jobs_and_within_one() {
+    let folder = with_list(|n| n.to_string());
+    for draws in [1, 2] {
+        let arguments = "$RANDOM_INTEGER(0,1000000000000000) ".repeat(draws);
+        let text = format!("arguments = {arguments}\nqueue x from list");
+        let jobs = jobs(&expand(Form::Tables, folder.path(), &text).unwrap());
+        let values = jobs
+            .into_iter()
+            .flat_map(|job| job.arguments.unwrap().items);
+        let distinct: std::collections::BTreeSet<String> = values.collect();
+        assert_eq!(distinct.len(), ROWS * draws);
+    }
+}
+
+#[test]
+fn malformed_tables_are_rejected() {
+    let long = format!("0 {}\n", "x".repeat(10_000));
+    for rows in ["", "0 a", "1 a\n", "a\n", "0 \0\n", "\n", &long] {
+        let table = JobTable {
+            patterns: vec![JobSpec::default()],
+            rows: Some(rows.to_owned().into()),
+            ..JobTable::default()
+        };
+        assert!(Table::new(table).is_err(), "{rows:.20?}");
+    }
+}

@@ -1,0 +1,379 @@
+//! What goes wrong around jobs and is no fault of theirs, as stories over the queue's pure core.
+
+use std::time::Duration;
+
+use crate::common::{Queue, exited, files, framework, key, settings, spec, update};
+use allotment_batch::core::{
+    Action, Answer, Core, Durable, Effect, Input, Record, TransferProblem,
+};
+use allotment_framework_sdk::api::{InverseOffer, Reason, TaskState, Unavailability};
+use allotment_framework_sdk::{Call, Update};
+use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables, StringList};
+use allotment_types::{TaskId, Timestamp};
+
+fn failed(task: &TaskId, state: TaskState, reason: Reason, message: &str) -> Update {
+    Update {
+        reason: Some(reason),
+        message: Some(message.to_owned()),
+        ..update(task, state)
+    }
+}
+
+#[test]
+fn a_run_that_others_end_goes_back_into_the_queue() {
+    for (state, reason) in [
+        // The node is drained, or an operator killed the task.
+        (TaskState::TaskKilled, Reason::ExecutorTerminated),
+        (TaskState::TaskKilled, Reason::AgentDraining),
+        (
+            TaskState::TaskGoneByOperator,
+            Reason::AgentRemovedByOperator,
+        ),
+        // The machine was short of memory.
+        (TaskState::TaskFailed, Reason::ContainerLimitation),
+    ] {
+        let mut queue = Queue::new();
+        queue.submit(spec(), 1);
+        let task = queue.offer("cpus:1; mem:128").remove(0);
+        let end = failed(&task.id, state, reason, "somebody did it");
+        queue.update(end.clone());
+        let view = queue.core.show(key(1, 0)).unwrap();
+        assert_eq!(view.state, "idle", "{state:?} {reason:?}");
+        assert!(view.reason.unwrap().contains("somebody did it"));
+        let calls = queue.calls();
+        assert!(calls.contains(&end.acknowledgement().unwrap()), "{calls:?}");
+        assert_eq!(queue.offer("cpus:1; mem:128").len(), 1);
+    }
+}
+
+fn missing(names: &[&str]) -> TransferProblem {
+    TransferProblem::Missing(names.iter().map(|name| (*name).to_owned()).collect())
+}
+
+#[test]
+fn a_failure_that_left_no_output_is_retried_as_a_failure() {
+    let mut queue = Queue::new();
+    let template = JobSpec {
+        transfer_output: Some(StringList {
+            items: vec!["result".to_owned()],
+        }),
+        max_retries: Some(1),
+        ..spec()
+    };
+    queue.submit(template, 1);
+    for try_ in ["first", "last"] {
+        let task = queue.offer("cpus:1; mem:128").remove(0);
+        queue.update(exited(&task.id, 3));
+        assert_eq!(
+            queue.transfers().len(),
+            1,
+            "{try_}: it may have left some of it"
+        );
+        queue.step(Input::Transferred {
+            task: task.id,
+            outcome: Err(missing(&["result"])),
+        });
+    }
+    let ended = queue.ended().remove(0);
+    assert_eq!((ended.success, ended.exit_code), (false, Some(3)));
+}
+
+#[test]
+fn a_success_that_left_no_output_is_held_and_tells_its_exit_code() {
+    let mut queue = Queue::new();
+    let template = JobSpec {
+        transfer_output: Some(StringList {
+            items: vec!["a".to_owned(), "b/".to_owned()],
+        }),
+        ..spec()
+    };
+    queue.submit(template, 1);
+    let task = queue.offer("cpus:1; mem:128").remove(0);
+    queue.update(exited(&task.id, 0));
+    queue.step(Input::Transferred {
+        task: task.id,
+        outcome: Err(missing(&["a", "b/"])),
+    });
+    let view = queue.core.show(key(1, 0)).unwrap();
+    assert_eq!((view.hold_code, view.exit_code), (Some(12), Some(0)));
+    let reason = view.reason.unwrap();
+    assert!(
+        reason.contains("exited with 0") && reason.contains("a, b/"),
+        "{reason}"
+    );
+}
+
+#[test]
+fn output_that_is_lost_with_its_agent_is_made_again() {
+    let with_output = JobSpec {
+        output: Some("/home/o".to_owned()),
+        ..spec()
+    };
+    let ended = |queue: &mut Queue| {
+        queue.submit(with_output.clone(), 1);
+        let task = queue.offer("cpus:1; mem:128").remove(0);
+        queue.update(Update {
+            sandbox: Some(files(&[])),
+            ..exited(&task.id, 0)
+        });
+        task.id
+    };
+    let mut queue = Queue::new();
+    ended(&mut queue);
+    queue.step(Input::AgentLost("A2".parse().unwrap()));
+    assert_eq!(queue.state(1, 0), "running");
+    queue.step(Input::AgentLost("A1".parse().unwrap()));
+    assert_eq!(queue.state(1, 0), "idle");
+    // The same, heard from a master that was asked after a while without one.
+    let mut queue = Queue::new();
+    let task = ended(&mut queue);
+    queue.update(update(&task, TaskState::TaskFinished));
+    assert_eq!(queue.state(1, 0), "running", "it was said again");
+    queue.update(crate::common::lost(&task, Reason::Reconciliation));
+    assert_eq!(queue.state(1, 0), "idle");
+    // Its agent is there, but has cleaned up.
+    let mut queue = Queue::new();
+    let task = ended(&mut queue);
+    queue.step(Input::Transferred {
+        task,
+        outcome: Err(TransferProblem::Gone("no sandbox".to_owned())),
+    });
+    assert_eq!(queue.state(1, 0), "idle");
+}
+
+#[test]
+fn input_that_a_restarted_queue_cannot_serve_any_more_is_fetched_by_another_run() {
+    let mut queue = Queue::new();
+    queue.submit(spec(), 1);
+    let task = queue.offer("cpus:1; mem:128").remove(0);
+    let mut durable = Durable {
+        framework: Some(framework()),
+        next_cluster: 2,
+        ..Durable::default()
+    };
+    for record in std::mem::take(&mut queue.effects.persist) {
+        match record {
+            Record::Cluster(id, stored) => durable.clusters.push((id, *stored)),
+            Record::Job(key, stored) => {
+                durable.jobs.insert(key, *stored);
+            }
+            _ => {}
+        }
+    }
+    queue.now = queue.now + Duration::from_secs(1);
+    queue.core = Core::recover(settings(), durable, queue.now);
+    queue.step(Input::Subscribed(framework()));
+    let refused = |task: &TaskId| {
+        let reason = Reason::ContainerLaunchFailed;
+        failed(task, TaskState::TaskFailed, reason, "cannot fetch http://x")
+    };
+    queue.update(refused(&task.id));
+    assert_eq!(queue.state(1, 0), "idle");
+    let again = queue.offer("cpus:1; mem:128").remove(0);
+    queue.update(refused(&again.id));
+    assert_eq!(queue.state(1, 0), "held", "this process gave the address");
+}
+
+fn edit(queue: &mut Queue, changes: JobSpec) -> Answer {
+    queue.answers();
+    queue.step(Input::Edit {
+        ticket: 1,
+        selection: JobSelection {
+            clusters: vec![1],
+            ..JobSelection::default()
+        },
+        changes: Box::new(changes),
+    });
+    queue.answers().remove(0)
+}
+
+#[test]
+fn a_job_that_was_held_for_its_memory_can_be_given_more() {
+    let mut queue = Queue::new();
+    queue.submit(spec(), 1);
+    let task = queue.offer("cpus:1; mem:128").remove(0);
+    let reason = Reason::ContainerLimitationMemory;
+    queue.update(failed(&task.id, TaskState::TaskFailed, reason, "too much"));
+    let more = JobSpec {
+        memory_mib: Some(512),
+        ..JobSpec::default()
+    };
+    let answer = edit(&mut queue, more.clone());
+    let acted = |changed, unchanged| Answer::Acted { changed, unchanged };
+    assert_eq!(answer, acted(1, 0));
+    let durable = queue
+        .effects
+        .persist
+        .iter()
+        .rev()
+        .find_map(|record| match record {
+            Record::Job(_, stored) => stored.edits.clone(),
+            _ => None,
+        });
+    assert_eq!(durable, Some(more.clone()));
+    assert_eq!(edit(&mut queue, more), acted(0, 1));
+    queue.act(Action::Release, &[1]);
+    assert!(queue.offer("cpus:1; mem:511").is_empty());
+    // Idle jobs change their place, too.
+    let less = JobSpec {
+        memory_mib: Some(256),
+        ..JobSpec::default()
+    };
+    assert_eq!(edit(&mut queue, less), acted(1, 0));
+    assert_eq!(queue.offer("cpus:1; mem:256").len(), 1);
+    assert_eq!(queue.core.show(key(1, 0)).unwrap().memory_mib, 256);
+    let other = JobSpec {
+        accounting_group: Some("other".to_owned()),
+        ..JobSpec::default()
+    };
+    assert!(matches!(edit(&mut queue, other), Answer::Refused(_)));
+}
+
+fn away_at(start: Timestamp) -> Unavailability {
+    Unavailability {
+        start,
+        duration: Some(Duration::from_secs(3600)),
+    }
+}
+
+#[test]
+fn a_job_that_says_how_long_it_runs_starts_where_it_can_end() {
+    let long = JobSpec {
+        runtime_seconds: Some(600),
+        ..spec()
+    };
+    let mut queue = Queue::new();
+    queue.submit(long, 1).submit(spec(), 1);
+    let mut offer = crate::common::offer(1, "A1", "cpus:2; mem:256");
+    offer.unavailability = Some(away_at(queue.now + Duration::from_secs(500)));
+    queue.step(Input::Offers(vec![offer]));
+    let tasks = queue.launched();
+    assert_eq!(tasks.len(), 1);
+    assert_eq!(tasks[0].name, "2.0", "whoever does not say goes anywhere");
+    let mut offer = crate::common::offer(2, "A1", "cpus:2; mem:256");
+    offer.unavailability = Some(away_at(queue.now + Duration::from_secs(700)));
+    queue.step(Input::Offers(vec![offer]));
+    assert_eq!(queue.launched().len(), 1);
+    // Operators who plan an absence hear who will be gone by then.
+    let ask = |queue: &mut Queue, agent: &str, secs| {
+        queue.step(Input::InverseOffers(vec![InverseOffer {
+            id: "O9".parse().unwrap(),
+            agent: agent.parse().unwrap(),
+            unavailability: away_at(queue.now + Duration::from_secs(secs)),
+        }]));
+        queue.calls().remove(0)
+    };
+    assert!(matches!(
+        ask(&mut queue, "A2", 1),
+        Call::AcceptInverse { .. }
+    ));
+    assert!(matches!(
+        ask(&mut queue, "A1", 900),
+        Call::DeclineInverse { .. }
+    ));
+    queue.update(exited(&tasks[0].id, 0)).calls();
+    assert!(matches!(
+        ask(&mut queue, "A1", 900),
+        Call::AcceptInverse { .. }
+    ));
+    assert!(matches!(
+        ask(&mut queue, "A1", 9),
+        Call::DeclineInverse { .. }
+    ));
+}
+
+#[test]
+fn jobs_with_long_environments_start_in_several_calls() {
+    let text = "x".repeat(100 * 1024);
+    let template = JobSpec {
+        environment: Some(JobVariables {
+            items: vec![JobVariable {
+                name: "DATA".to_owned(),
+                value: text,
+            }],
+        }),
+        ..spec()
+    };
+    let mut queue = Queue::new();
+    queue.submit(template, 300).calls();
+    let mut launched = 0;
+    for _ in 0..40 {
+        let calls_before = queue.calls();
+        assert!(calls_before.is_empty(), "{}", calls_before.len());
+        queue.step(Input::Offers(vec![crate::common::offer(
+            1,
+            "A1",
+            "cpus:300; mem:100000",
+        )]));
+        for call in queue.calls() {
+            if let Call::Accept {
+                tasks, refuse_for, ..
+            } = call
+            {
+                assert!(tasks.len() <= 11, "{} tasks of 100 KiB", tasks.len());
+                launched += tasks.len();
+                let rest = (launched < 300).then_some(Duration::ZERO);
+                assert_eq!(refuse_for, rest, "the rest is wanted at once");
+            }
+        }
+        if launched == 300 {
+            break;
+        }
+    }
+    assert_eq!(launched, 300);
+    assert!(
+        !queue
+            .effects
+            .then
+            .iter()
+            .any(|effect| matches!(effect, Effect::Call(_)))
+    );
+}
+
+#[test]
+fn what_no_program_can_be_started_with_is_refused_at_submission() {
+    let with = |items: Vec<String>| JobSpec {
+        arguments: Some(StringList { items }),
+        ..spec()
+    };
+    let piece = "x".repeat(100 * 1024);
+    for (template, part) in [
+        (
+            with(vec!["x".repeat(128 * 1024)]),
+            "an argument has 131072 bytes",
+        ),
+        (with(vec![piece; 70]), "put them into files"),
+    ] {
+        let mut queue = Queue::new();
+        queue.submit(template, 1);
+        let Answer::Refused(refusal) = queue.answers().remove(0) else {
+            panic!("it was taken");
+        };
+        assert!(refusal.to_string().contains(part), "{refusal}");
+    }
+}
+
+#[test]
+fn a_job_survives_an_outage_shorter_than_the_grace_period() {
+    let mut queue = Queue::new();
+    queue.submit(spec(), 1);
+    let task = queue.offer("cpus:1; mem:128").remove(0);
+    let state_after = |queue: &mut Queue, seconds: u64| {
+        queue.now = queue.now + Duration::from_secs(seconds);
+        queue.step(Input::Tick).state(1, 0)
+    };
+    queue.update(update(&task.id, TaskState::TaskRunning));
+    queue.update(update(&task.id, TaskState::TaskUnreachable));
+    assert_eq!(state_after(&mut queue, 50), "running");
+    queue.update(update(&task.id, TaskState::TaskRunning));
+    assert_eq!(state_after(&mut queue, 50), "running");
+
+    // A repeated report does not extend the period.
+    queue.update(update(&task.id, TaskState::TaskUnreachable));
+    let deadline = queue.now + settings().unreachable_grace;
+    assert_eq!(state_after(&mut queue, 50), "running");
+    queue.update(update(&task.id, TaskState::TaskUnreachable));
+    assert!(queue.core.next_deadline().unwrap() <= deadline);
+    assert_eq!(state_after(&mut queue, 10), "idle");
+    assert_eq!(queue.offer("cpus:1; mem:128").len(), 1);
+}

@@ -1,0 +1,324 @@
+//! `docs/marathon-fields.md`: every field of Marathon's definitions, and what becomes of it here.
+//!
+//! The page is what this test finds out. After a change that it tells of, run it with
+//! `ALLOT_WRITE_FIELDS=1` and look at what changed.
+
+use std::fmt::Write as _;
+
+use crate::common::World;
+use allotment_services::Config;
+use serde_json::{Value, json};
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/marathon-fields.md");
+
+const HEAD: &str = "# Marathon's fields\n\n\
+    What [services](services.md) makes of each field of the apps, pods and groups of Marathon 1.11, with the value that was tried.\n\
+    *Kept* means that it acts, and that answers show it as it was given or in Marathon's newer words.\n\
+    What is ignored comes back as a warning.\n\n\
+    | field | tried with | here |\n|---|---|---|\n";
+
+/// Fields that are given beside `id` and `cmd`; `cmd` is null where another field stands for it.
+fn samples() -> Vec<(&'static str, Value)> {
+    let image = |fields: Value| {
+        let mut container = json!({"type": "DOCKER", "docker": {"image": "nginx"}});
+        for (key, value) in fields.as_object().unwrap() {
+            container[key] = value.clone();
+        }
+        json!({ "container": container, "networks": [{"mode": "container/bridge"}] })
+    };
+    let docker = |key: &str, value: Value| {
+        let mut docker = json!({"image": "nginx"});
+        docker[key] = value;
+        json!({"container": {"type": "DOCKER", "docker": docker}})
+    };
+    let volume = |volume: Value| json!({"container": {"type": "MESOS", "volumes": [volume]}});
+    let check = |protocol: &str| json!({"healthChecks": [{"protocol": protocol}]});
+    vec![
+        (
+            "acceptedResourceRoles",
+            json!({"acceptedResourceRoles": ["*"]}),
+        ),
+        ("args", json!({"cmd": null, "args": ["serve", "-v"]})),
+        ("backoffFactor", json!({"backoffFactor": 2})),
+        ("backoffSeconds", json!({"backoffSeconds": 5})),
+        ("check", json!({"check": {"tcp": {"port": 80}}})),
+        (
+            "constraints",
+            json!({"constraints": [["@zone", "GROUP_BY"]]}),
+        ),
+        (
+            "container.docker.forcePullImage",
+            docker("forcePullImage", json!(true)),
+        ),
+        ("container.docker.image", docker("image", json!("nginx"))),
+        (
+            "container.docker.network",
+            docker("network", json!("BRIDGE")),
+        ),
+        (
+            "container.docker.parameters",
+            docker("parameters", json!([{"key": "hostname", "value": "a"}])),
+        ),
+        (
+            "container.docker.privileged",
+            docker("privileged", json!(true)),
+        ),
+        (
+            "container.docker.pullConfig",
+            json!({"container": {"type": "MESOS", "docker": {"image": "nginx", "pullConfig": {"secret": "a"}}},
+                   "secrets": {"a": {"source": "a"}}}),
+        ),
+        (
+            "container.linuxInfo",
+            json!({"container": {"type": "MESOS", "linuxInfo": {"ipcInfo": {"mode": "PRIVATE"}}}}),
+        ),
+        (
+            "container.portMappings",
+            image(json!({"portMappings": [{"containerPort": 80, "hostPort": 0}]})),
+        ),
+        (
+            "container.volumes, external",
+            volume(
+                json!({"containerPath": "a", "mode": "RW", "external": {"name": "a", "provider": "dvdi", "options": {"dvdi/driver": "rexray"}}}),
+            ),
+        ),
+        (
+            "container.volumes, CSI",
+            volume(json!({"containerPath": "a", "external": {"name": "a", "provider": "csi"}})),
+        ),
+        (
+            "container.volumes, disk of its own",
+            volume(json!({"containerPath": "a", "persistent": {"size": 10, "type": "mount"}})),
+        ),
+        (
+            "container.volumes, host",
+            volume(json!({"containerPath": "/a", "hostPath": "/srv", "mode": "RO"})),
+        ),
+        (
+            "container.volumes, persistent",
+            volume(json!({"containerPath": "a", "mode": "RW", "persistent": {"size": 10}})),
+        ),
+        (
+            "container.volumes, secret",
+            json!({"container": {"type": "MESOS", "volumes": [{"containerPath": "/a", "secret": "a"}]},
+                   "secrets": {"a": {"source": "a"}}}),
+        ),
+        ("cpus", json!({"cpus": 0.5})),
+        ("dependencies", json!({"dependencies": ["/db"]})),
+        ("disk", json!({"disk": 10})),
+        ("env", json!({"env": {"A": "b"}})),
+        (
+            "env, secret",
+            json!({"env": {"A": {"secret": "a"}}, "secrets": {"a": {"source": "a"}}}),
+        ),
+        ("executor", json!({"executor": "/opt/executor"})),
+        (
+            "executorResources",
+            json!({"executorResources": {"cpus": 0.1, "mem": 32}}),
+        ),
+        (
+            "fetch",
+            json!({"fetch": [{"uri": "https://example.com/a.tar.gz"}]}),
+        ),
+        ("gpus", json!({"gpus": 1})),
+        (
+            "healthChecks, COMMAND",
+            json!({"healthChecks": [{"protocol": "COMMAND", "command": {"value": "true"}}]}),
+        ),
+        ("healthChecks, HTTP", check("HTTP")),
+        ("healthChecks, HTTPS", check("HTTPS")),
+        ("healthChecks, MESOS_HTTP", check("MESOS_HTTP")),
+        ("healthChecks, MESOS_HTTPS", check("MESOS_HTTPS")),
+        ("healthChecks, MESOS_TCP", check("MESOS_TCP")),
+        ("healthChecks, TCP", check("TCP")),
+        ("instances", json!({"instances": 2})),
+        ("ipAddress", json!({"ipAddress": {"networkName": "a"}})),
+        ("killSelection", json!({"killSelection": "OLDEST_FIRST"})),
+        ("labels", json!({"labels": {"a": "b"}})),
+        (
+            "maxLaunchDelaySeconds",
+            json!({"maxLaunchDelaySeconds": 60}),
+        ),
+        ("mem", json!({"mem": 64})),
+        (
+            "networks, container",
+            json!({"networks": [{"mode": "container", "name": "a"}]}),
+        ),
+        (
+            "networks, container/bridge",
+            json!({"networks": [{"mode": "container/bridge"}]}),
+        ),
+        (
+            "networks, several",
+            json!({"networks": [{"name": "a"}, {"name": "b"}]}),
+        ),
+        ("networks, host", json!({"networks": [{"mode": "host"}]})),
+        (
+            "portDefinitions",
+            json!({"portDefinitions": [{"port": 0, "name": "a", "protocol": "tcp"}]}),
+        ),
+        ("ports", json!({"ports": [8080]})),
+        (
+            "readinessChecks",
+            json!({"portDefinitions": [{"port": 0, "name": "a"}], "readinessChecks": [{"portName": "a"}]}),
+        ),
+        (
+            "requirePorts",
+            json!({"requirePorts": true, "ports": [8080]}),
+        ),
+        (
+            "residency",
+            json!({"residency": {"taskLostBehavior": "WAIT_FOREVER"},
+                   "container": {"type": "MESOS", "volumes": [{"containerPath": "a", "mode": "RW", "persistent": {"size": 10}}]}}),
+        ),
+        (
+            "resourceLimits",
+            json!({"resourceLimits": {"cpus": "unlimited"}}),
+        ),
+        ("role", json!({"role": "web"})),
+        (
+            "taskKillGracePeriodSeconds",
+            json!({"taskKillGracePeriodSeconds": 30}),
+        ),
+        ("tty", json!({"tty": true})),
+        (
+            "unreachableStrategy",
+            json!({"unreachableStrategy": {"inactiveAfterSeconds": 60, "expungeAfterSeconds": 120}}),
+        ),
+        (
+            "upgradeStrategy",
+            json!({"upgradeStrategy": {"minimumHealthCapacity": 0.5}}),
+        ),
+        ("uris", json!({"uris": ["https://example.com/a.tar.gz"]})),
+        ("user", json!({"user": "nobody"})),
+    ]
+}
+
+/// Fields of pods, of their containers and of groups, by what they stand in.
+const OTHERS: &str = r#"{
+"group": {"apps": [], "dependencies": ["/db"], "enforceRole": true, "groups": [{"id": "/a/b"}]},
+"pod": {
+  "environment": {"A": "b"}, "executorResources": {"cpus": 0.2}, "labels": {"a": "b"},
+  "legacySharedCgroups": true, "linuxInfo": {"ipcInfo": {"mode": "PRIVATE"}},
+  "networks": [{"mode": "container/bridge"}], "role": "web",
+  "scaling": {"kind": "fixed", "instances": 2},
+  "scheduling": {"backoff": {"backoff": 2}, "upgrade": {"maximumOverCapacity": 0.5},
+    "killSelection": "OLDEST_FIRST", "unreachableStrategy": "disabled",
+    "placement": {"constraints": [{"fieldName": "hostname", "operator": "UNIQUE"}]}},
+  "secrets": {"a": {"source": "a"}}, "user": "nobody",
+  "volumes": [{"name": "a", "host": "/srv"}, {"name": "b", "persistent": {"size": 10}}]},
+"pod's container": {
+  "artifacts": [{"uri": "https://example.com/a.zip"}],
+  "check": {"exec": {"command": {"shell": "true"}}}, "endpoints": [{"name": "a", "hostPort": 0}],
+  "environment": {"A": "b"}, "exec": {"command": {"argv": ["serve"]}, "overrideEntrypoint": true},
+  "healthCheck": {"exec": {"command": {"argv": ["true"]}}},
+  "image": {"kind": "DOCKER", "id": "nginx", "forcePull": true}, "labels": {"a": "b"},
+  "lifecycle": {"killGracePeriodSeconds": 1.5}, "linuxInfo": {"ipcInfo": {"shmSize": 16}},
+  "resourceLimits": {"mem": 256}, "resources": {"cpus": 0.5, "gpus": 1}, "tty": true,
+  "user": "nobody", "volumeMounts": [{"name": "v", "mountPath": "v", "readOnly": true}]}
+}"#;
+
+/// Every row: what the field stands in, its name, and what is tried.
+fn rows() -> Vec<(String, String, Value)> {
+    let of_apps = samples()
+        .into_iter()
+        .map(|(name, fields)| ("app".to_owned(), name.to_owned(), fields));
+    let mut rows: Vec<_> = of_apps.collect();
+    for (of, fields) in OTHERS.parse::<Value>().unwrap().as_object().unwrap() {
+        for (name, value) in fields.as_object().unwrap() {
+            rows.push((of.clone(), format!("{of}: {name}"), json!({ name: value })));
+        }
+    }
+    rows
+}
+
+/// Whether all that is `given` is in what is `shown`.
+fn holds(shown: &Value, given: &Value) -> bool {
+    match given {
+        Value::Object(all) => all.iter().all(|(key, value)| holds(&shown[key], value)),
+        Value::Array(all) => all
+            .iter()
+            .enumerate()
+            .all(|(i, value)| holds(&shown[i], value)),
+        _ => shown == given,
+    }
+}
+
+/// What becomes of a definition with these fields.
+fn tried(of: &str, fields: &Value) -> String {
+    let mut w = World::with(Config {
+        role: "web".parse().unwrap(),
+        secrets_dir: Some("/secrets".into()),
+        ..Config::default()
+    });
+    let container = json!({"name": "c", "image": {"id": "nginx"}});
+    let pod = json!({"id": "/a", "volumes": [{"name": "v"}], "containers": [container]});
+    let (path, mut whole, at) = match of {
+        "app" => ("/v2/apps", json!({"id": "/a", "cmd": "serve"}), ""),
+        "group" => ("/v2/groups", json!({"id": "/a"}), ""),
+        "pod" => ("/v2/pods", pod, ""),
+        _ => ("/v2/pods", pod, "/containers/0"),
+    };
+    for (key, value) in fields.as_object().unwrap() {
+        whole.pointer_mut(at).unwrap()[key] = value.clone();
+    }
+    let answer = w.ask("POST", path, &whole.to_string());
+    let body = answer.body.unwrap();
+    match answer.status {
+        201 => {
+            let warnings = body["warnings"].as_array().cloned().unwrap_or_default();
+            // A dependency that nobody has acts none the less.
+            let ignored = warnings
+                .iter()
+                .find(|warning| warning["path"] != "/dependencies");
+            match ignored {
+                None => {
+                    w.restart();
+                    // Apps have older words, which answers do not repeat.
+                    assert!(
+                        of == "app" || holds(&w.get(&format!("{path}/a")), &whole),
+                        "{fields}"
+                    );
+                    "kept".to_owned()
+                }
+                Some(warning) => warning["message"].as_str().unwrap().to_owned(),
+            }
+        }
+        422 => {
+            let said = &body["details"][0]["errors"][0];
+            format!("refused: {}", said.as_str().unwrap())
+        }
+        status => panic!("{fields}: {status} {body}"),
+    }
+}
+
+#[test]
+fn the_page_about_fields_is_what_happens() {
+    let mut page = HEAD.to_owned();
+    for (of, field, fields) in rows() {
+        let mut shown = fields.clone();
+        shown
+            .as_object_mut()
+            .unwrap()
+            .retain(|_, value| !value.is_null());
+        let shown = shown.to_string();
+        let shown = shown
+            .strip_prefix('{')
+            .and_then(|shown| shown.strip_suffix('}'));
+        let became = tried(&of, &fields).replace('|', "\\|");
+        writeln!(page, "| {field} | `{}` | {became} |", shown.unwrap()).unwrap();
+    }
+    if std::env::var_os("ALLOT_WRITE_FIELDS").is_some() {
+        std::fs::write(PAGE, &page).unwrap();
+    }
+    let written = std::fs::read_to_string(PAGE).unwrap_or_default();
+    let differs = page
+        .lines()
+        .zip(written.lines())
+        .find(|(now, then)| now != then);
+    assert!(
+        written == page,
+        "docs/marathon-fields.md is not what happens; run this test with ALLOT_WRITE_FIELDS=1 and \
+         look at it: {differs:?}"
+    );
+}

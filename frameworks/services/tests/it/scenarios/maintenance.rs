@@ -1,0 +1,100 @@
+//! Agents that operators planned to be away: they are left in time, and only for good reason.
+
+use allotment_framework_sdk::api::Event;
+
+use crate::common::{AGENT, World};
+use crate::scenarios::{secs, web};
+
+#[test]
+fn an_agent_is_left_before_its_absence_and_never_at_the_cost_of_health() {
+    let mut w = web();
+    w.add_agent("a3", AGENT, &[]);
+    assert_eq!(w.tasks_per_agent()["a1"], 2);
+    w.plan_absence("a1", secs(3600));
+    w.live(3);
+    assert_eq!(
+        (w.tasks_per_agent()["a1"], w.left.len()),
+        (2, 0),
+        "an hour is long"
+    );
+    w.pass(secs(2700));
+    assert!(w.wants_offers, "replacements come first");
+    assert!(w.kills().is_empty());
+    w.settle();
+    let per_agent = w.tasks_per_agent();
+    assert_eq!((per_agent["a1"], per_agent["a2"] + per_agent["a3"]), (0, 3));
+    assert_eq!(w.left.len(), 1, "the operator hears that it is empty");
+    // Nothing new goes there until it is back.
+    w.ask("PUT", "/v2/apps/web", r#"{"instances":6}"#);
+    w.live(2);
+    assert_eq!((w.tasks_per_agent()["a1"], w.running().len()), (0, 6));
+    w.pass(secs(900 + 3600));
+    w.agents.get_mut(&"a1".parse().unwrap()).unwrap().away = None;
+    w.ask("PUT", "/v2/apps/web", r#"{"instances":7}"#);
+    w.settle();
+    assert_eq!(w.tasks_per_agent()["a1"], 1);
+}
+
+#[test]
+fn where_nothing_else_is_free_instances_stay_and_changes_go_on() {
+    let mut w = World::new().agent("a1", AGENT);
+    w.post(r#"{"id":"/only","cmd":"serve","cpus":0.1,"instances":2}"#);
+    w.settle();
+    w.plan_absence("a1", secs(60));
+    w.live(5);
+    assert_eq!((w.running().len(), w.kills().len()), (2, 0));
+    let why = w.why("/only")["lines"].to_string();
+    assert!(why.contains("planned to be away from 2023-"), "{why}");
+    w.ask("PUT", "/v2/apps/only", r#"{"instances":1}"#);
+    w.live(2);
+    assert_eq!((w.running().len(), w.deployments()), (1, 0));
+    w.call_absence_off("a1");
+    w.live(2);
+    assert_eq!(
+        (w.running().len(), w.queue().as_array().unwrap().len()),
+        (1, 0)
+    );
+}
+
+#[test]
+fn a_process_that_takes_over_goes_on_leaving() {
+    let mut w = web();
+    w.plan_absence("a1", secs(60));
+    w.offer();
+    w.launches_run();
+    let leaving: Vec<_> = w.tasks.values().filter(|live| live.kill_wanted).collect();
+    assert!(!leaving.is_empty() && leaving.iter().all(|live| live.agent.as_str() == "a1"));
+    w.restart();
+    w.settle();
+    assert_eq!(
+        (w.tasks_per_agent()["a1"], w.tasks_per_agent()["a2"]),
+        (0, 3)
+    );
+    let launched = w
+        .tasks
+        .keys()
+        .filter(|task| task.as_str().ends_with("._app.1"));
+    assert_eq!(launched.count(), 3, "no replacement was replaced");
+    let away = w.store.keys().filter(|key| key.starts_with("away/"));
+    assert_eq!(away.count(), 1);
+    w.live(40);
+    w.agents.get_mut(&"a1".parse().unwrap()).unwrap().away = None;
+    w.offer();
+    assert!(!w.store.keys().any(|key| key.starts_with("away/")));
+}
+
+#[test]
+fn a_plan_that_was_given_up_while_the_master_was_away_is_forgotten() {
+    let mut w = web();
+    w.agents.get_mut(&"a2".parse().unwrap()).unwrap().drained = true;
+    w.plan_absence("a1", secs(60));
+    w.settle();
+    w.event(Event::Disconnected {
+        reason: "the master restarts".to_owned(),
+    });
+    w.agents.get_mut(&"a1".parse().unwrap()).unwrap().away = None;
+    w.subscribed();
+    w.live(40);
+    assert_eq!(w.running().len(), 3);
+    assert!(w.queue().as_array().unwrap().is_empty());
+}

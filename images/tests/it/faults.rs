@@ -1,0 +1,505 @@
+//! What registries do on bad days, from one that is scripted: limits, broken transfers, tokens,
+//! mirrors. As root where a layer is unpacked.
+
+use std::collections::VecDeque;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use allotment_images::layer::Limits;
+use allotment_images::login::{DockerConfig, Logins};
+use allotment_images::store::Store;
+use allotment_images::web::Body;
+use allotment_images::{Images, Name, PullError, Registries, Tags, Web};
+use bytes::Bytes;
+use futures_util::{FutureExt, stream};
+use http::{Request, Response, header};
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::Frame;
+use ring::digest::{SHA256, digest};
+
+/// What was asked: address, who asked, and from which byte.
+type Heard = Arc<Mutex<Vec<(String, Option<String>, Option<String>)>>>;
+type Reply = Box<dyn Fn(&str, Option<&str>) -> Option<Response<Body>> + Send + Sync>;
+
+fn hash(text: &[u8]) -> String {
+    let hash = digest(&SHA256, text);
+    let hex: String = hash
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    format!("sha256:{hex}")
+}
+
+fn full(text: impl Into<Bytes>) -> Body {
+    Full::new(text.into())
+        .map_err(|never| match never {})
+        .boxed()
+}
+
+fn status(code: u16, headers: &[(&str, &str)]) -> Response<Body> {
+    let mut response = Response::builder().status(code);
+    for (name, value) in headers {
+        response = response.header(*name, *value);
+    }
+    response.body(full("")).unwrap()
+}
+
+/// An image of one file, as its registry has it.
+struct Made {
+    manifest: String,
+    config: String,
+    layer: Vec<u8>,
+}
+
+impl Made {
+    fn new() -> Self {
+        let mut tar = tar::Builder::new(Vec::new());
+        // As `git archive` begins; every pull here must skip it.
+        let mut global = tar::Header::new_ustar();
+        global.set_entry_type(tar::EntryType::XGlobalHeader);
+        global.set_size(13);
+        tar.append_data(&mut global, "pax_global_header", &b"13 comment=a\n"[..])
+            .unwrap();
+        let mut header = tar::Header::new_ustar();
+        header.set_size(300_000);
+        header.set_mode(0o644);
+        tar.append_data(&mut header, "file", &vec![7_u8; 300_000][..])
+            .unwrap();
+        let layer = tar.into_inner().unwrap();
+        let config = format!(
+            r#"{{"architecture":"amd64","os":"linux","config":{{"Cmd":["/file"]}},"rootfs":{{"type":"layers","diff_ids":["{}"]}}}}"#,
+            hash(&layer)
+        );
+        let manifest = format!(
+            r#"{{"schemaVersion":2,"config":{{"mediaType":"application/vnd.oci.image.config.v1+json","digest":"{}","size":{}}},"layers":[{{"mediaType":"application/vnd.oci.image.layer.v1.tar","digest":"{}","size":{}}}]}}"#,
+            hash(config.as_bytes()),
+            config.len(),
+            hash(&layer),
+            layer.len()
+        );
+        Self {
+            manifest,
+            config,
+            layer,
+        }
+    }
+
+    /// The answer of a registry that works.
+    fn answer(&self, url: &str, range: Option<&str>) -> Response<Body> {
+        let from: usize = range.map_or(0, |range| range[6..range.len() - 1].parse().unwrap());
+        let text = if url.contains("/manifests/") {
+            self.manifest.clone().into_bytes()
+        } else if url.contains(&hash(self.config.as_bytes())) {
+            self.config.clone().into_bytes()
+        } else if url.contains(&hash(&self.layer)) {
+            self.layer[from..].to_vec()
+        } else {
+            return status(404, &[]);
+        };
+        let code = if from > 0 { 206 } else { 200 };
+        Response::builder().status(code).body(full(text)).unwrap()
+    }
+}
+
+/// A web in which `special` may answer before the registry does.
+fn web(heard: &Heard, special: Reply) -> Web {
+    let (heard, made, special) = (Arc::clone(heard), Arc::new(Made::new()), Arc::new(special));
+    Web::new(move |request: Request<Full<Bytes>>| {
+        let of = |name: header::HeaderName| {
+            let value = request.headers().get(name)?;
+            Some(value.to_str().unwrap().to_owned())
+        };
+        let (url, who, range) = (
+            request.uri().to_string(),
+            of(header::AUTHORIZATION),
+            of(header::RANGE),
+        );
+        heard
+            .lock()
+            .unwrap()
+            .push((url.clone(), who.clone(), range.clone()));
+        let answer = special(&url, who.as_deref());
+        let answer = answer.unwrap_or_else(|| made.answer(&url, range.as_deref()));
+        async move { Ok(answer) }.boxed()
+    })
+}
+
+fn images(web: Web, folder: &Path, registries: Registries) -> Images {
+    let store = Arc::new(Store::open(folder).unwrap());
+    Images::new(web, registries, store, Limits::default())
+}
+
+fn name() -> Name {
+    "reg.example/app:1".parse().unwrap()
+}
+
+fn is_root() -> bool {
+    std::fs::metadata("/proc/self").unwrap().uid() == 0
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_registry_that_asks_to_wait_is_waited_for() {
+    if !is_root() {
+        return;
+    }
+    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
+    let limits = Mutex::new(VecDeque::from([429, 503]));
+    let special = move |_: &str, _: Option<&str>| {
+        let code = limits.lock().unwrap().pop_front()?;
+        Some(status(code, &[("retry-after", "30")]))
+    };
+    let images = images(
+        web(&heard, Box::new(special)),
+        folder.path(),
+        Registries::default(),
+    );
+    let began = tokio::time::Instant::now();
+    images.pull(&name(), false).await.unwrap();
+    assert_eq!(began.elapsed().as_secs(), 60);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nobody_waits_for_hours() {
+    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
+    let special = |_: &str, _: Option<&str>| Some(status(429, &[("retry-after", "7200")]));
+    let images = images(
+        web(&heard, Box::new(special)),
+        folder.path(),
+        Registries::default(),
+    );
+    let error = images.pull(&name(), false).await.unwrap_err();
+    assert!(matches!(error, PullError::TooMany { .. }), "{error}");
+    assert!(
+        error.is_temporary() && error.to_string().contains("7200 s"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn a_broken_transfer_goes_on_where_it_stopped() {
+    if !is_root() {
+        return;
+    }
+    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
+    let layer = Made::new().layer;
+    let (digest, broken) = (hash(&layer), Mutex::new(false));
+    let special = move |url: &str, _: Option<&str>| {
+        if !url.contains(&digest) || std::mem::replace(&mut *broken.lock().unwrap(), true) {
+            return None;
+        }
+        let half = Frame::data(Bytes::copy_from_slice(&layer[..100_000]));
+        let frames = stream::iter([Ok(half), Err("the line went dead".to_owned())]);
+        Some(Response::new(BodyExt::boxed(StreamBody::new(frames))))
+    };
+    let images = images(
+        web(&heard, Box::new(special)),
+        folder.path(),
+        Registries::default(),
+    );
+    images.pull(&name(), false).await.unwrap();
+    let heard = heard.lock().unwrap();
+    assert_eq!(heard.last().unwrap().2.as_deref(), Some("bytes=100000-"));
+}
+
+#[tokio::test]
+async fn a_token_is_bought_once_and_shown_to_the_registry_alone() {
+    if !is_root() {
+        return;
+    }
+    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
+    let config = folder.path().join("config.json");
+    std::fs::write(
+        &config,
+        r#"{"auths": {"reg.example": {"username": "u", "password": "p"}}}"#,
+    )
+    .unwrap();
+    let challenge = "Bearer realm=\"https://auth.example/t\",service=\"s\"";
+    let special = move |url: &str, who: Option<&str>| match who {
+        _ if url.starts_with("https://auth.example/t?") => {
+            let text = r#"{"token": "bought", "expires_in": 300}"#;
+            Some(Response::new(full(text)))
+        }
+        _ if url.starts_with("https://far.example/") => None,
+        None => Some(status(401, &[("www-authenticate", challenge)])),
+        // Layers lie elsewhere, as with most large registries.
+        Some(_) if url.contains("/blobs/") => {
+            let there = url.replace("reg.example", "far.example");
+            Some(status(307, &[("location", &there)]))
+        }
+        Some(_) => None,
+    };
+    let logins = Logins::File(config);
+    let registries = Registries {
+        logins,
+        ..Registries::default()
+    };
+    let images = images(
+        web(&heard, Box::new(special)),
+        &folder.path().join("i"),
+        registries,
+    );
+    images.pull(&name(), false).await.unwrap();
+    let heard = heard.lock().unwrap();
+    let to = |host: &str| {
+        heard
+            .iter()
+            .filter(|(url, ..)| url.starts_with(host))
+            .collect::<Vec<_>>()
+    };
+    let bought = to("https://auth.example/");
+    assert_eq!(
+        (bought.len(), bought[0].1.as_deref()),
+        (1, Some("Basic dTpw"))
+    );
+    assert!(
+        bought[0].0.contains("scope=repository%3Aapp%3Apull") && bought[0].0.contains("service=s")
+    );
+    assert!(
+        to("https://far.example/")
+            .iter()
+            .all(|(_, who, _)| who.is_none())
+    );
+    assert!(!to("https://far.example/").is_empty());
+}
+
+#[tokio::test]
+async fn mirrors_come_first_and_the_registry_has_the_last_word() {
+    if !is_root() {
+        return;
+    }
+    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
+    let special =
+        |url: &str, _: Option<&str>| url.contains("empty.example").then(|| status(404, &[]));
+    let mirrors = vec!["empty.example".to_owned(), "127.0.0.1:7".to_owned()];
+    let registries = Registries {
+        mirrors: [("reg.example".to_owned(), mirrors)].into(),
+        ..Registries::default()
+    };
+    let images = images(web(&heard, Box::new(special)), folder.path(), registries);
+    images.pull(&name(), false).await.unwrap();
+    let heard = heard.lock().unwrap();
+    let first: Vec<&str> = heard.iter().take(2).map(|(url, ..)| url.as_str()).collect();
+    let expected = [
+        "https://empty.example/v2/app/manifests/1?ns=reg.example",
+        "http://127.0.0.1:7/v2/app/manifests/1?ns=reg.example",
+    ];
+    assert_eq!(first, expected);
+}
+
+#[tokio::test]
+async fn images_that_share_a_layer_and_come_at_once_bring_it_once() {
+    if !is_root() {
+        return;
+    }
+    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
+    let images = images(
+        web(&heard, Box::new(|_, _| None)),
+        folder.path(),
+        Registries::default(),
+    );
+    let names: Vec<Name> = (0..10)
+        .map(|n| format!("reg.example/app{n}").parse().unwrap())
+        .collect();
+    let all = futures_util::future::join_all(names.iter().map(|name| images.pull(name, false)));
+    for pulled in all.await {
+        assert_eq!(pulled.unwrap().layers.len(), 1);
+    }
+    let layer = hash(&Made::new().layer);
+    let heard = heard.lock().unwrap();
+    let brought = heard.iter().filter(|(url, ..)| url.contains(&layer));
+    assert_eq!(brought.count(), 1);
+    assert_eq!(
+        std::fs::read_dir(folder.path().join("parts"))
+            .unwrap()
+            .count(),
+        0
+    );
+}
+
+#[tokio::test]
+async fn many_who_ask_at_once_cause_one_pull() {
+    if !is_root() {
+        return;
+    }
+    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
+    let images = images(
+        web(&heard, Box::new(|_, _| None)),
+        folder.path(),
+        Registries::default(),
+    );
+    let name = name();
+    let all = futures_util::future::join_all((0..20).map(|_| images.pull(&name, false))).await;
+    assert!(all.iter().all(Result::is_ok));
+    assert_eq!(
+        heard.lock().unwrap().len(),
+        3,
+        "manifest, configuration, layer"
+    );
+    assert_eq!(images.progress(&name), None);
+}
+
+#[tokio::test]
+async fn a_cached_private_image_needs_credentials_that_its_registry_accepts() {
+    if !is_root() {
+        return;
+    }
+    let (folder, heard) = (tempfile::tempdir().unwrap(), Heard::default());
+    let web = web(
+        &heard,
+        Box::new(|url, who| {
+            if url.contains("copycat.example") {
+                // It knows the digests, but has no blob.
+                return url.contains("/blobs/").then(|| status(404, &[]));
+            }
+            // `a:secret` and `c:secret`.
+            let is_known = matches!(who, Some("Basic YTpzZWNyZXQ=" | "Basic YzpzZWNyZXQ="));
+            (!is_known).then(|| status(401, &[("www-authenticate", "Basic realm=\"r\"")]))
+        }),
+    );
+    let agent = images(web, folder.path(), Registries::default());
+    let team = |user: &str| {
+        let config =
+            format!(r#"{{"auths":{{"reg.example":{{"username":"{user}","password":"secret"}}}}}}"#);
+        agent.with_login(DockerConfig::parse(&config).unwrap())
+    };
+    let image = team("a").pull(&name(), false).await.unwrap();
+    let by_digest = format!("reg.example/app@{}", image.digest);
+    for other in [agent.clone(), team("b")] {
+        for name in ["reg.example/app:1", &by_digest, "copycat.example/app:1"] {
+            assert!(
+                other.pull(&name.parse().unwrap(), false).await.is_err(),
+                "{name}"
+            );
+        }
+    }
+    assert_eq!(
+        team("c").pull(&name(), false).await.unwrap().layers,
+        image.layers
+    );
+    heard.lock().unwrap().clear();
+    for user in ["a", "c"] {
+        team(user).pull(&name(), false).await.unwrap();
+    }
+    assert_eq!(*heard.lock().unwrap(), []);
+}
+
+#[tokio::test]
+async fn a_pulled_image_survives_sweeps_until_it_is_dropped() {
+    if !is_root() {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let web = web(&Heard::default(), Box::new(|_, _| None));
+    let images = images(web, folder.path(), Registries::default());
+    // Downloaded, cached, and confirmed by the registry.
+    for anew in [false, false, true] {
+        let pulled = images.pull(&name(), anew).await.unwrap();
+        assert_eq!(images.store().sweep(0), []);
+        let layer = images.store().layers_dir().join(&pulled.layers[0]);
+        let files = std::fs::read_dir(layer).unwrap();
+        let files: Vec<_> = files.map(|file| file.unwrap().file_name()).collect();
+        assert_eq!(files, ["file"]);
+    }
+    assert_eq!(images.store().sweep(0).len(), 1);
+}
+
+/// A registry with the mirror `mirror.example`.
+fn mirrored(web: Web) -> Tags {
+    let mirrors = vec!["mirror.example".to_owned()];
+    let registries = Registries {
+        mirrors: [("reg.example".to_owned(), mirrors)].into(),
+        ..Registries::default()
+    };
+    Tags::new(web, registries)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_mirror_is_tried_once() {
+    for (fault, virtual_seconds) in [("refuses", 0), ("503", 0), ("hangs", 5)] {
+        let hosts = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&hosts);
+        let tags = mirrored(Web::new(move |request| {
+            let host = request.uri().host().unwrap().to_owned();
+            log.lock().unwrap().push(host.clone());
+            async move {
+                match fault {
+                    _ if host == "reg.example" => Ok(status(200, &[])),
+                    "refuses" => Err("connection refused".to_owned()),
+                    "503" => Ok(status(503, &[("retry-after", "30")])),
+                    _ => std::future::pending().await,
+                }
+            }
+            .boxed()
+        }));
+        let began = tokio::time::Instant::now();
+        tags.digest(&name()).await.unwrap();
+        tags.digest(&name()).await.unwrap();
+        assert_eq!(began.elapsed().as_secs(), virtual_seconds, "{fault}");
+        let expected = ["mirror.example", "reg.example", "reg.example"];
+        assert_eq!(*hosts.lock().unwrap(), expected, "{fault}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mirror_is_tried_again_while_its_registry_is_down() {
+    let faults = Mutex::new(vec![503]);
+    let special = move |url: &str, _: Option<&str>| {
+        let code = if url.starts_with("https://reg.example") {
+            502
+        } else {
+            faults.lock().unwrap().pop()?
+        };
+        Some(status(code, &[]))
+    };
+    let tags = mirrored(web(&Heard::default(), Box::new(special)));
+    let digest = tags.digest(&name()).await.unwrap();
+    assert_eq!(digest, hash(Made::new().manifest.as_bytes()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_server_is_retried_only_for_temporary_errors() {
+    let digest = async |faults: &[u16]| {
+        let faults = Mutex::new(faults.to_vec());
+        let special = move |url: &str, who: Option<&str>| {
+            if url.starts_with("https://auth.example/") {
+                let fault = faults.lock().unwrap().pop().map(|code| status(code, &[]));
+                return fault.or_else(|| Some(Response::new(full(r#"{"token": "t"}"#))));
+            }
+            let challenge = (
+                "www-authenticate",
+                "Bearer realm=\"https://auth.example/t\"",
+            );
+            who.is_none().then(|| status(401, &[challenge]))
+        };
+        let web = web(&Heard::default(), Box::new(special));
+        Tags::new(web, Registries::default()).digest(&name()).await
+    };
+    digest(&[503, 429]).await.unwrap();
+    let down = digest(&[503; 5]).await.unwrap_err();
+    assert!(down.is_temporary(), "{down}");
+    assert!(down.to_string().contains("token server answered 503"));
+    let denied = digest(&[401]).await.unwrap_err();
+    assert!(matches!(denied, PullError::Refused { .. }), "{denied}");
+}
+
+#[tokio::test]
+async fn only_loopback_gets_plaintext_and_may_still_require_tls() {
+    for (registry, schemes) in [
+        ("127.0.0.1:5000", &["http", "https"][..]),
+        ("localhost:5000", &["http", "https"]),
+        ("localhost.example", &["https"]),
+        ("127.example", &["https"]),
+    ] {
+        let heard = Heard::default();
+        let special =
+            |url: &str, _: Option<&str>| url.starts_with("http:").then(|| status(400, &[]));
+        let tags = Tags::new(web(&heard, Box::new(special)), Registries::default());
+        let name = format!("{registry}/app:1").parse().unwrap();
+        tags.digest(&name).await.unwrap();
+        let heard = heard.lock().unwrap();
+        let used = heard.iter().filter_map(|(url, ..)| url.split(':').next());
+        assert_eq!(used.collect::<Vec<_>>(), schemes, "{registry}");
+    }
+}

@@ -1,0 +1,13 @@
+//! Integration tests of the allocator. One binary, so that they link once.
+
+mod beyond_mesos;
+mod bounds;
+mod conformance;
+mod hostile;
+mod kept;
+mod lockstep;
+mod mesos;
+mod offers;
+mod paper;
+mod reasons;
+mod support;

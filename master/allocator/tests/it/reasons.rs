@@ -1,0 +1,190 @@
+//! Every no has a reason with numbers, and roles and agents can tell how they stand.
+
+use crate::support::{a, f, idle, in_roles, lines, role};
+use allotment_allocator::{
+    Allocator, Amounts, BestFit, Demand, Drf, FrameworkSpec, Quota, RandomSorter, Settings,
+    Standing,
+};
+use allotment_types::{Fixed, Name, Timestamp};
+
+fn at(secs: u64) -> Timestamp {
+    Timestamp::from_secs(secs)
+}
+
+fn amounts(cpus: u64) -> Amounts {
+    Amounts::from([(Name::CPUS, Fixed::units(cpus))])
+}
+
+fn reasons(module: &dyn Allocator, framework: &str) -> Vec<String> {
+    let reasons = module.explain(at(0), &f(framework));
+    reasons.iter().map(ToString::to_string).collect()
+}
+
+fn demand(cpus: u64, hole: bool) -> Option<Demand> {
+    Some(Demand {
+        bundle: amounts(cpus),
+        count: 1,
+        hole,
+    })
+}
+
+#[test]
+fn a_limit_is_told_with_the_role_whose_it_is() {
+    let mut drf = Drf::default();
+    drf.set_quota(
+        &role("eng"),
+        Quota {
+            limits: amounts(2),
+            ..Quota::default()
+        },
+    );
+    drf.add_framework(&f("f1"), in_roles(&["eng/web"]));
+    drf.add_agent(&a("a1"), idle("cpus:4"));
+    assert_eq!(
+        lines(&drf.allocate(at(0)).allocations),
+        ["f1/eng/web a1 cpus:2"]
+    );
+    assert_eq!(
+        reasons(&drf, "f1"),
+        ["agent a1: the quota of role eng limits eng/web: 2 of 2 cpus consumed"]
+    );
+    let report = drf.explain_role(&role("eng/web")).expect("it is known");
+    assert_eq!(
+        (report.rooms[0].role.as_str(), report.rooms[0].consumed),
+        ("eng", Fixed::units(2))
+    );
+}
+
+#[test]
+fn what_is_kept_for_guarantees_is_told_with_for_whom() {
+    let mut drf = Drf::default();
+    let quota = Quota {
+        guarantees: amounts(4),
+        ..Quota::default()
+    };
+    drf.set_quota(&role("prod"), quota);
+    drf.add_framework(&f("f1"), in_roles(&["dev"]));
+    drf.add_agent(&a("a1"), idle("cpus:4"));
+    assert!(drf.allocate(at(0)).allocations.is_empty());
+    assert_eq!(
+        reasons(&drf, "f1"),
+        [
+            "agent a1: of 4 cpus that are free 4 are kept for guarantees, most for role prod; too \
+          little is left for dev"
+        ]
+    );
+}
+
+#[test]
+fn a_demand_that_fits_nowhere_names_the_nearest_agents_first() {
+    let mut drf = Drf::default();
+    drf.add_framework(&f("f1"), in_roles(&["*"]));
+    drf.set_demand(&f("f1"), &role("*"), demand(8, true));
+    drf.add_agent(&a("a1"), idle("cpus:2"));
+    drf.add_agent(&a("a2"), idle("cpus:6"));
+    assert!(drf.allocate(at(0)).allocations.is_empty());
+    assert_eq!(
+        reasons(&drf, "f1"),
+        [
+            "agent a2: one bundle of the demand in role * lacks 2 cpus",
+            "agent a1: one bundle of the demand in role * lacks 6 cpus",
+        ]
+    );
+    drf.set_demand(&f("f1"), &role("*"), demand(6, true));
+    assert_eq!(lines(&drf.allocate(at(0)).allocations), ["f1/* a2 cpus:6"]);
+    assert_eq!(
+        reasons(&drf, "f1"),
+        [
+            "everything that the framework asked for in role * was offered; it must state a new \
+          demand"
+        ]
+    );
+}
+
+#[test]
+fn an_agent_tells_for_whom_it_keeps_a_hole_and_who_goes_without() {
+    let mut drf = Drf::default();
+    drf.add_framework(&f("small"), in_roles(&["b"]));
+    drf.add_agent(&a("a1"), idle("cpus:4"));
+    drf.set_demand(&f("small"), &role("b"), demand(1, false));
+    assert_eq!(
+        lines(&drf.allocate(at(0)).allocations),
+        ["small/b a1 cpus:1"]
+    );
+    drf.add_framework(&f("big"), in_roles(&["a"]));
+    drf.set_demand(&f("big"), &role("a"), demand(4, true));
+    assert!(drf.allocate(at(1)).allocations.is_empty());
+    drf.set_demand(&f("small"), &role("b"), demand(1, false));
+    assert!(drf.allocate(at(2)).allocations.is_empty());
+    let report = drf.explain_agent(at(2), &a("a1")).expect("it is known");
+    assert_eq!(report.hole.map(|hole| hole.framework), Some(f("big")));
+    let told: Vec<String> = report
+        .unoffered
+        .iter()
+        .map(|(_, _, why)| why.sentence())
+        .collect();
+    assert_eq!(
+        told,
+        [
+            "one bundle of the demand in role a lacks 1 cpus",
+            "a hole is kept for framework big until 1970-01-01T00:10:02Z",
+        ]
+    );
+}
+
+#[test]
+fn a_role_tells_how_its_frameworks_stand() {
+    let mut drf = Drf::default();
+    drf.add_framework(&f("f1"), in_roles(&["web"]));
+    drf.add_framework(&f("f2"), in_roles(&["web"]));
+    drf.suppress(&f("f2"), &[role("web")].into());
+    let report = drf.explain_role(&role("web")).expect("it is known");
+    let standing: Vec<Standing> = report
+        .clients
+        .iter()
+        .map(|client| client.standing)
+        .collect();
+    assert_eq!(standing, [Standing::Takes, Standing::Suppressed]);
+    assert!(drf.explain_role(&role("other")).is_none());
+}
+
+#[test]
+fn best_fit_serves_the_oldest_demand_first_where_it_leaves_least() {
+    let mut module = BestFit::new(Settings::default());
+    for framework in ["young", "old"] {
+        module.add_framework(&f(framework), in_roles(&["*"]));
+    }
+    module.set_demand(&f("old"), &role("*"), demand(3, false));
+    module.set_demand(&f("young"), &role("*"), demand(3, false));
+    module.add_agent(&a("large"), idle("cpus:8"));
+    module.add_agent(&a("small"), idle("cpus:4"));
+    assert_eq!(
+        lines(&module.allocate(at(0)).allocations),
+        ["old/* small cpus:3", "young/* large cpus:3"]
+    );
+}
+
+#[test]
+fn chance_follows_weights_and_its_seed() {
+    let play = |seed: u64| {
+        let settings = Settings {
+            seed,
+            ..Settings::default()
+        };
+        let mut module = RandomSorter::new(settings);
+        module.set_weight(&role("heavy"), 9000);
+        let spec: fn(&[&str]) -> FrameworkSpec = in_roles;
+        module.add_framework(&f("h"), spec(&["heavy"]));
+        module.add_framework(&f("l"), spec(&["light"]));
+        for i in 0..200 {
+            module.add_agent(&a(&format!("a{i}")), idle("cpus:1"));
+        }
+        lines(&module.allocate(at(0)).allocations)
+    };
+    let heavy = |lines: &[String]| lines.iter().filter(|line| line.starts_with("h/")).count();
+    let first = play(1);
+    assert_eq!(first, play(1), "the seed decides");
+    assert_ne!(first, play(2));
+    // Nine of ten on average; thirty lots of two hundred off is beyond all chance.
+    assert!((150..=199).contains(&heavy(&first)), "{}", heavy(&first));
+}

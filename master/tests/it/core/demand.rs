@@ -1,0 +1,169 @@
+//! Demand statements on the wire. The shipped frameworks meet the planner in the simulator.
+
+use allotment_master::core::{Reply, Request};
+use allotment_proto::mesos::{self, TaskState};
+use allotment_proto::scheduler::call::Type;
+use allotment_proto::{allot, convert};
+
+use crate::core::cluster::{Cluster, Fw, SECOND, call_of, held, record, resources, task};
+use crate::core::preemption::guarantees;
+
+fn entry(needs: &str) -> allot::WaitingTasks {
+    let shape = allot::TaskShape {
+        resources: convert::resources_to_wire(&resources(needs), None),
+        ..Default::default()
+    };
+    allot::WaitingTasks {
+        key: "k".to_owned(),
+        tasks: vec![shape],
+        count: 1,
+        ..Default::default()
+    }
+}
+
+fn states(c: &mut Cluster, fw: &Fw, waiting: Vec<allot::WaitingTasks>) {
+    let mut call = call_of(Type::Request);
+    call.statement = Some(Box::new(allot::DemandStatement {
+        role: fw.info.roles[0].clone(),
+        waiting,
+        ..Default::default()
+    }));
+    c.calls(fw, call);
+}
+
+fn labelled(mut task: mesos::TaskInfo, key: &str, value: &str) -> mesos::TaskInfo {
+    task.labels
+        .get_or_insert_default()
+        .labels
+        .push(mesos::Label {
+            key: key.to_owned(),
+            value: Some(value.to_owned()),
+        });
+    task
+}
+
+fn offers(c: &mut Cluster, fw: &Fw) -> Vec<mesos::Offer> {
+    c.turn();
+    c.all_heard_by(fw)
+        .into_iter()
+        .filter_map(|event| event.offers)
+        .flat_map(|all| all.offers)
+        .collect()
+}
+
+#[test]
+fn invalid_statements_and_labels_are_rejected_with_their_cause() {
+    let mut c = Cluster::new();
+    let fw = c.framework("dev");
+    let good = entry("cpus:1");
+    for (waiting, cause) in [
+        (vec![good.clone(); 101], "state the first 100"),
+        (vec![good.clone(); 2], "stated twice"),
+        (vec![entry("cpus(dev):1")], "plain amounts"),
+        (
+            vec![allot::WaitingTasks {
+                tasks: Vec::new(),
+                ..good.clone()
+            }],
+            "0 tasks",
+        ),
+        (
+            vec![allot::WaitingTasks {
+                run_time: Some("soon".to_owned()),
+                ..good
+            }],
+            "\"soon\"",
+        ),
+    ] {
+        states(&mut c, &fw, waiting);
+        let message = c.rejected(&fw);
+        assert!(message.contains(cause), "{message}");
+    }
+    assert_eq!(
+        c.ask(Request::GetDemand),
+        Ok(Reply::Demand(Default::default()))
+    );
+    c.agent("a", "cpus:4; mem:4096");
+    let offer = offers(&mut c, &fw).remove(0);
+    c.accepts(
+        &fw,
+        &offer,
+        vec![labelled(
+            task("t", &offer, "cpus:1; mem:32"),
+            "allot.priority",
+            "high",
+        )],
+    );
+    assert!(
+        c.status(&fw)
+            .message()
+            .contains("allot.priority is \"high\"; use an integer")
+    );
+}
+
+#[test]
+fn a_guarantee_is_lent_only_where_its_frameworks_can_reclaim_it() {
+    let mut c = Cluster::that_preempts(SECOND);
+    guarantees(&mut c, "prod", 3.0);
+    let (dev, prod) = (c.framework("dev"), c.framework("prod"));
+    c.suppresses(&prod);
+    c.agent("a", "cpus:4; mem:4096");
+    assert_eq!(held(&offers(&mut c, &dev)[0]).cpus().whole(), 1);
+    states(&mut c, &prod, Vec::new());
+    assert_eq!(held(&offers(&mut c, &dev)[0]).cpus().whole(), 3);
+    c.all_heard_by(&prod);
+}
+
+#[test]
+fn a_reservation_behind_a_task_that_may_never_end_times_out() {
+    let mut c = Cluster::new();
+    let (dev, agent) = (c.framework("dev"), c.agent("a", "cpus:4; mem:4096"));
+    let offer = offers(&mut c, &dev).remove(0);
+    c.accepts(&dev, &offer, vec![task("t", &offer, "cpus:1; mem:32")]);
+    c.launched(&agent);
+    let wide = c.framework("wide");
+    states(&mut c, &wide, vec![entry("cpus:4; mem:64")]);
+    for (seconds, is_reserved) in [(590, true), (20, false)] {
+        c.pass(seconds * SECOND, &[&agent]);
+        assert_eq!(
+            c.why("a").lines.join("\n").contains("is reserved for k"),
+            is_reserved
+        );
+    }
+    c.all_heard_by(&dev);
+    c.all_heard_by(&wide);
+}
+
+#[test]
+fn a_new_leader_knows_the_preemption_setting_and_the_policies_of_tasks() {
+    let mut c = Cluster::new();
+    c.ask(Request::SetPreemption(allot::SetPreemptionRequest {
+        after_seconds: Some(1.0),
+    }))
+    .unwrap();
+    let (dev, agent) = (c.framework("dev"), c.agent("a", "cpus:3; mem:4096"));
+    let offer = offers(&mut c, &dev).remove(0);
+    let tasks = [
+        ("a", "allot.budget", "app"),
+        ("b", "allot.priority", "5"),
+        ("c", "allot.priority", "1"),
+    ]
+    .map(|(id, key, value)| labelled(task(id, &offer, "cpus:1; mem:32"), key, value));
+    c.accepts(&dev, &offer, tasks.to_vec());
+    c.launched(&agent);
+    c.master_restarts();
+    let agent = c.returns(
+        &agent,
+        tasks
+            .iter()
+            .map(|task| record(&dev, task, TaskState::TaskRunning))
+            .collect(),
+        &[&dev],
+    );
+    guarantees(&mut c, "prod", 1.0);
+    let prod = c.framework("prod");
+    states(&mut c, &prod, vec![entry("cpus:1; mem:32")]);
+    c.pass(3 * SECOND, &[&agent]);
+    assert_eq!(c.killed(&agent), "c");
+    c.all_heard_by(&prod);
+}

@@ -1,0 +1,155 @@
+//! Fast failure detection, partitions, and agents with a full disk.
+
+use allotment_master::core::{Input, Reply, Request};
+use allotment_proto::allot::agent_message::Message as Says;
+use allotment_proto::allot::{self, HostReport};
+use allotment_proto::mesos::TaskState;
+
+use crate::core::cluster::{Ag, Cluster, SECOND, register, task};
+
+fn agents(c: &mut Cluster, n: usize) -> Vec<Ag> {
+    (0..n)
+        .map(|i| c.agent(&format!("a{i}"), "cpus:4; mem:1024"))
+        .collect()
+}
+
+fn pass(c: &mut Cluster, seconds: u32, alive: &[Ag]) {
+    c.pass(seconds * SECOND, &alive.iter().collect::<Vec<_>>());
+}
+
+/// How many agents are suspect, and how many are unreachable.
+fn missing(c: &mut Cluster) -> (usize, usize) {
+    let Ok(Reply::Agents(agents)) = c.ask(Request::ListAgents) else {
+        panic!("no agents");
+    };
+    let suspect = agents.iter().filter(|agent| agent.suspect()).count();
+    (
+        suspect,
+        agents
+            .iter()
+            .filter(|agent| agent.state == "unreachable")
+            .count(),
+    )
+}
+
+#[test]
+fn a_hung_agent_is_suspect_within_5_s_and_unreachable_within_16_s() {
+    let mut c = Cluster::that_detects_fast();
+    let all = agents(&mut c, 3);
+    pass(&mut c, 30, &all);
+    pass(&mut c, 5, &all[1..]);
+    assert_eq!(missing(&mut c), (1, 0));
+    assert!(
+        c.why("a0").lines[0]
+            .contains("suspect: does not answer pings; it counts as unreachable in")
+    );
+    pass(&mut c, 9, &all[1..]);
+    assert_eq!(missing(&mut c), (1, 0));
+    pass(&mut c, 2, &all[1..]);
+    assert_eq!(missing(&mut c), (0, 1));
+    c.closed(all[0].conn);
+}
+
+#[test]
+fn a_partition_replaces_nothing_even_while_it_heals() {
+    let mut c = Cluster::that_detects_fast();
+    let mut alive = agents(&mut c, 10);
+    let cut_off = alive.split_off(5);
+    pass(&mut c, 290, &alive);
+    assert_eq!(missing(&mut c), (5, 0));
+    assert!(c.why("a9").lines[0].contains("5 of 10 agents are missing"));
+    // Agents reconnect one by one, with backoff.
+    for agent in &cut_off {
+        c.closed(agent.conn);
+        alive.push(c.returns(agent, Vec::new(), &[]));
+        pass(&mut c, 3, &alive);
+        assert_eq!(missing(&mut c).1, 0);
+    }
+}
+
+#[test]
+fn agents_that_stay_lost_together_are_given_up_one_at_a_time() {
+    let mut c = Cluster::that_detects_fast();
+    let mut alive = agents(&mut c, 10);
+    for agent in alive.split_off(4) {
+        c.loses_session(&agent);
+    }
+    pass(&mut c, 305, &alive);
+    assert_eq!(missing(&mut c), (5, 1));
+    pass(&mut c, 10, &alive);
+    assert_eq!(missing(&mut c), (4, 2));
+    pass(&mut c, 60, &alive);
+    assert_eq!(missing(&mut c), (0, 6));
+}
+
+#[test]
+fn a_new_leader_counts_from_the_return_of_most_agents() {
+    let mut c = Cluster::that_detects_fast();
+    let all = agents(&mut c, 3);
+    c.master_restarts();
+    pass(&mut c, 60, &[]);
+    let back = [1, 2].map(|i| c.returns(&all[i], Vec::new(), &[]));
+    pass(&mut c, 14, &back);
+    assert_eq!(missing(&mut c), (1, 0));
+    pass(&mut c, 2, &back);
+    assert_eq!(missing(&mut c), (0, 1));
+}
+
+#[test]
+fn a_master_that_was_stalled_reads_its_messages_before_it_gives_up() {
+    let mut c = Cluster::that_detects_fast();
+    let mut all = agents(&mut c, 3);
+    c.loses_session(&all[0]);
+    c.now = c.now + 60 * SECOND;
+    c.step(Input::Tick);
+    assert_eq!(missing(&mut c), (1, 0));
+    all[0] = c.returns(&all[0], Vec::new(), &[]);
+    pass(&mut c, 30, &all);
+    assert_eq!(missing(&mut c), (0, 0));
+}
+
+#[test]
+fn a_framework_hears_when_its_agent_becomes_suspect_and_when_it_returns() {
+    let mut c = Cluster::that_detects_fast();
+    let agent = c.agent("a", "cpus:1; mem:32");
+    let fw = c.framework("web");
+    let offer = c.only_offer_to(&fw);
+    let info = task("t", &offer, "cpus:1; mem:32");
+    c.accepts(&fw, &offer, vec![info.clone()]);
+    c.launched(&agent);
+    c.goes(&agent, &fw, "t", TaskState::TaskRunning);
+    let suspects = |c: &mut Cluster| {
+        c.now = c.now + SECOND / 2;
+        c.step(Input::Tick);
+        c.hears(&fw).suspect_agents.unwrap().agent_ids.len()
+    };
+    c.loses_session(&agent);
+    assert_eq!(suspects(&mut c), 1);
+    let running = crate::core::cluster::record(&fw, &info, TaskState::TaskRunning);
+    c.returns(&agent, vec![running], &[&fw]);
+    assert_eq!(suspects(&mut c), 0);
+}
+
+#[test]
+fn an_agent_is_not_offered_while_its_disk_is_full() {
+    let report = |disk_full: Option<&str>| {
+        Box::new(HostReport {
+            disk_full: disk_full.map(str::to_owned),
+            ..HostReport::default()
+        })
+    };
+    let mut c = Cluster::new();
+    let full = allot::Register {
+        host: Some(report(Some("disk full"))),
+        ..register("a", "cpus:4; mem:1024")
+    };
+    let agent = c.registers(full).unwrap();
+    let fw = c.framework("web");
+    c.pass(2 * SECOND, &[&agent]);
+    c.hears_nothing(&fw);
+    c.says(&agent, Says::Host(report(None)));
+    c.only_offer_to(&fw);
+    c.says(&agent, Says::Host(report(Some("disk full"))));
+    c.rescinded(&fw);
+    assert!(c.why("a").lines[0].ends_with("it is not offered: disk full"));
+}

@@ -1,0 +1,162 @@
+//! Guarantees that nothing free meets, when the operator lets others give back.
+
+use std::time::Duration;
+
+use allotment_master::core::{Reply, Request};
+use allotment_proto::allot::set_agent_request::Activity;
+use allotment_proto::mesos::task_status::Reason;
+use allotment_proto::mesos::{self, TaskState};
+use allotment_proto::scheduler::call::{Request as Requests, Type};
+use allotment_proto::{allot, convert};
+
+use crate::core::cluster::{Ag, Cluster, Fw, SECOND, call_of, held, launch, task};
+
+const AFTER: Duration = Duration::from_secs(60);
+
+pub(crate) fn guarantees(c: &mut Cluster, role: &str, cpus: f64) {
+    let guarantee = allot::ScalarView {
+        name: "cpus".to_owned(),
+        value: cpus,
+        lot: None,
+    };
+    let request = allot::SetQuotaRequest {
+        role: role.to_owned(),
+        guarantees: vec![guarantee],
+        limits: Vec::new(),
+        force: None,
+    };
+    let reply = c.ask(Request::SetQuota(request));
+    assert!(matches!(reply, Ok(Reply::Quota(_))), "{reply:?}");
+}
+
+fn waits_for(c: &mut Cluster, fw: &Fw, needs: &str) {
+    let mut call = call_of(Type::Request);
+    let request = mesos::Request {
+        resources: convert::resources_to_wire(&needs.parse().unwrap(), None),
+        pending: Some(allot::Pending {
+            role: fw.info.roles[0].clone(),
+            count: Some(1),
+        }),
+        ..mesos::Request::default()
+    };
+    call.request = Some(Box::new(Requests {
+        requests: vec![request],
+    }));
+    c.calls(fw, call);
+}
+
+/// `dev` runs two tasks on each of two agents, the last one launched later; then `prod` comes.
+fn full(c: &mut Cluster) -> (Fw, Fw, [Ag; 2]) {
+    let dev = c.framework("dev");
+    let agents = ["a", "b"].map(|host| c.agent(host, "cpus:4; mem:4096; ports:[1-9]"));
+    c.turn();
+    let offers = c.offers(&dev);
+    for (agent, host) in agents.iter().zip(["a", "b"]) {
+        let offer = offers.iter().find(|offer| offer.hostname == host);
+        let offer = offer.expect("an offer of this agent");
+        let task = |n| task(&format!("{host}{n}"), offer, "cpus:2; mem:2048");
+        let tasks = vec![launch(vec![task(1), task(2)])];
+        c.accepts_all(&dev, std::slice::from_ref(offer), tasks, Some(0.0));
+        assert_eq!(c.launched(agent).len(), 2);
+        c.pass(SECOND, &agents.iter().collect::<Vec<_>>());
+    }
+    let prod = c.framework("prod");
+    (dev, prod, agents)
+}
+
+#[test]
+fn a_role_gets_back_what_it_is_guaranteed_and_no_more() {
+    let mut c = Cluster::that_preempts(AFTER);
+    let (dev, prod, agents) = full(&mut c);
+    let alive: Vec<&Ag> = agents.iter().collect();
+    guarantees(&mut c, "prod", 2.0);
+    c.pass(2 * AFTER, &alive);
+    assert!(
+        agents
+            .iter()
+            .all(|agent| c.all_heard_by_agent(agent).is_empty()),
+        "nobody waits"
+    );
+    waits_for(&mut c, &prod, "cpus:2; mem:1024; ports:[1-2]");
+    c.pass(AFTER - 2 * SECOND, &alive);
+    assert!(
+        agents
+            .iter()
+            .all(|agent| c.all_heard_by_agent(agent).is_empty()),
+        "it is too early"
+    );
+    c.pass(4 * SECOND, &alive);
+    let told = |c: &mut Cluster, agent: &Ag| c.all_heard_by_agent(agent).len();
+    assert_eq!(told(&mut c, &agents[0]), 0, "older tasks stay");
+    let killed = c.killed(&agents[1]);
+    c.pass(3 * AFTER, &alive);
+    assert_eq!(
+        told(&mut c, &agents[1]),
+        0,
+        "one is enough, however long it takes"
+    );
+    c.all_heard_by(&dev);
+    c.reports(&agents[1], &dev, &killed, TaskState::TaskKilled);
+    let status = c.status(&dev);
+    assert_eq!(status.reason(), Reason::ContainerPreempted);
+    assert!(
+        status.message().contains("preempted for role prod"),
+        "{}",
+        status.message()
+    );
+    let offer = c.only_offer_to(&prod);
+    assert_eq!(
+        held(&offer).cpus(),
+        "cpus:2"
+            .parse::<allotment_types::Resources>()
+            .unwrap()
+            .cpus()
+    );
+    c.accepts(&prod, &offer, vec![task("p", &offer, "cpus:2; mem:1024")]);
+    c.launched(&agents[1]);
+    waits_for(&mut c, &prod, "cpus:2; mem:1024; ports:[1-2]");
+    c.pass(3 * AFTER, &alive);
+    assert_eq!(
+        told(&mut c, &agents[0]) + told(&mut c, &agents[1]),
+        0,
+        "it has its guarantee"
+    );
+    // Of what nobody needs.
+    c.all_heard_by(&dev);
+    c.all_heard_by(&prod);
+}
+
+#[test]
+fn room_on_an_agent_that_is_not_offered_helps_nobody() {
+    let mut c = Cluster::that_preempts(AFTER);
+    let (dev, prod, agents) = full(&mut c);
+    let closed = c.agent("c", "cpus:4; mem:4096; ports:[1-9]");
+    let request = allot::SetAgentRequest {
+        agent: "c".to_owned(),
+        activity: Activity::Deactivated.into(),
+        grace_seconds: None,
+    };
+    let reply = c.ask(Request::SetAgent(request));
+    assert!(matches!(reply, Ok(Reply::Agent(_))), "{reply:?}");
+    guarantees(&mut c, "prod", 2.0);
+    waits_for(&mut c, &prod, "cpus:2; mem:1024; ports:[1-2]");
+    c.pass(AFTER + 2 * SECOND, &[&agents[0], &agents[1], &closed]);
+    let told = agents.iter().map(|agent| c.all_heard_by_agent(agent).len());
+    assert_eq!(told.sum::<usize>(), 1, "one task gives way");
+    c.all_heard_by(&dev);
+    c.all_heard_by(&prod);
+}
+
+#[test]
+fn nobody_is_preempted_where_the_operator_does_not_allow_it() {
+    let mut c = Cluster::new();
+    let (_, prod, agents) = full(&mut c);
+    guarantees(&mut c, "prod", 2.0);
+    waits_for(&mut c, &prod, "cpus:2; mem:1024; ports:[1-2]");
+    c.pass(10 * AFTER, &agents.iter().collect::<Vec<_>>());
+    assert!(
+        agents
+            .iter()
+            .all(|agent| c.all_heard_by_agent(agent).is_empty())
+    );
+}

@@ -1,0 +1,7 @@
+//! Integration tests of the master. One binary, so that they link once.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod core;
+mod masters;
+mod wire;

@@ -1,0 +1,6 @@
+//! Integration tests of the simulator. One binary, so that they link once.
+
+mod injected_bugs;
+mod lab;
+mod seeds;
+mod sharing;
