@@ -8,8 +8,8 @@ use futures_util::FutureExt as _;
 
 use crate::context::{self, COMMON, Connection, Context};
 use crate::{
-    access, app, completions, condor, demo, doctor, events, framework, help, image, job, local,
-    manual, node, output, role, roles, run, serve, setup, sim, task, top, usage, why,
+    access, app, completions, condor, demo, doctor, events, framework, frameworks, help, image,
+    job, local, manual, node, output, role, roles, run, serve, setup, sim, task, top, usage, why,
 };
 
 /// A cluster manager in the two-level style of Apache Mesos.
@@ -48,18 +48,8 @@ enum Command {
     ///
     /// Example: `allot agent --master http://master1:5050 --resources 'cpus:4;mem:16g'`
     Agent(Box<roles::agent::Args>),
-    /// Run the services framework for long-running apps (Marathon API)
-    ///
-    /// Example: `allot services --master http://master1:5050`
-    Services(roles::services::Args),
-    /// Run the batch framework, a durable job queue for HTCondor submit files
-    ///
-    /// Example: `allot batch --master http://master1:5050 --limit matlab=4`
-    Batch(roles::batch::Args),
-    /// Run the Apache Spark framework, or manage Spark applications
-    ///
-    /// Example: `allot spark --master http://master1:5050 --shared /mnt/shuffle`
-    Spark(roles::spark::Args),
+    #[command(flatten)]
+    Shipped(frameworks::Invocation),
     /// Run a complete local cluster in one process
     ///
     /// Example: `allot local --agents 3`
@@ -143,14 +133,14 @@ enum Command {
 
 impl Cli {
     /// Whether the command is a server.
-    pub(crate) const fn serves(&self) -> bool {
+    pub(crate) fn serves(&self) -> bool {
         self.command.serves()
     }
 }
 
 impl Command {
     /// Whether it asks a cluster, with the credentials of whoever typed it.
-    const fn asks(&self) -> bool {
+    fn asks(&self) -> bool {
         let needs_none = matches!(
             self,
             Self::Login(_)
@@ -163,21 +153,16 @@ impl Command {
         !needs_none && !self.serves()
     }
 
-    const fn serves(&self) -> bool {
+    fn serves(&self) -> bool {
         if let Self::Master(args) = self {
             return args.serves();
         }
-        if let Self::Spark(args) = self {
+        if let Self::Shipped(args) = self {
             return args.serves();
         }
         matches!(
             self,
-            Command::Agent(_)
-                | Command::Services(_)
-                | Command::Batch(_)
-                | Command::Local(_)
-                | Command::Demo(_)
-                | Command::Serve(_)
+            Command::Agent(_) | Command::Local(_) | Command::Demo(_) | Command::Serve(_)
         )
     }
 }
@@ -239,9 +224,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Agent(args) => roles::agent::run(&ctx, *args).boxed_local(),
         Command::Local(args) => local::run(args).boxed_local(),
         Command::Demo(args) => demo::run(args).boxed_local(),
-        Command::Services(args) => roles::services::run(&ctx, args).boxed_local(),
-        Command::Batch(args) => roles::batch::run(&ctx, args).boxed_local(),
-        Command::Spark(args) => roles::spark::run(&ctx, args).boxed_local(),
+        Command::Shipped(invocation) => invocation.run(&ctx).boxed_local(),
         Command::Run(args) => run::run(&ctx, args).boxed_local(),
         Command::App(args) => app::run(&ctx, args).boxed_local(),
         Command::Job(args) => job::run(&ctx, args).boxed_local(),

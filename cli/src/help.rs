@@ -9,7 +9,7 @@ pub(crate) const COMPONENTS: &str = "Components";
 
 /// Each heading with its commands. A command that is missing here appears under clap's own
 /// heading, `Commands:`, which fails the test `every_command_is_listed_in_one_group`.
-pub(crate) const GROUPS: [(&str, &[&str]); 5] = [
+const GROUPS: [(&str, &[&str]); 5] = [
     ("Workloads", &["run", "app", "job", "task", "why"]),
     (
         "Cluster",
@@ -31,10 +31,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 5] = [
             "login", "whoami", "user", "team", "token", "secret", "audit", "ca", "secure",
         ],
     ),
-    (
-        COMPONENTS,
-        &["local", "master", "agent", "services", "batch", "spark"],
-    ),
+    (COMPONENTS, &["local", "master", "agent"]),
     (
         "Tools",
         &[
@@ -48,6 +45,14 @@ pub(crate) const GROUPS: [(&str, &[&str]); 5] = [
     ),
 ];
 
+/// Each heading with its commands. The shipped frameworks follow the other components.
+pub(crate) fn groups() -> [(&'static str, Vec<&'static str>); 5] {
+    GROUPS.map(|(heading, names)| {
+        let frameworks = crate::frameworks::names().filter(|_| heading == COMPONENTS);
+        (heading, names.iter().copied().chain(frameworks).collect())
+    })
+}
+
 /// Replaces the flat list of commands in the help of `root` with one list per group.
 ///
 /// clap has no headings for subcommands, so the grouped ones are hidden and listed by the template.
@@ -55,7 +60,8 @@ pub(crate) const GROUPS: [(&str, &[&str]); 5] = [
 pub(crate) fn grouped(root: Command) -> Command {
     let header = *root.get_styles().get_header();
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
-    for (heading, names) in GROUPS {
+    let groups = groups();
+    for (heading, names) in &groups {
         let summaries = names.iter().filter_map(|name| {
             let about = root.find_subcommand(name)?.get_about()?;
             Some(Command::new(name).about(about.clone()))
@@ -72,7 +78,7 @@ pub(crate) fn grouped(root: Command) -> Command {
         .override_usage("allot [OPTIONS] <COMMAND>")
         .mut_subcommands(|command| {
             let name = command.get_name();
-            if GROUPS.iter().any(|(_, names)| names.contains(&name)) {
+            if groups.iter().any(|(_, names)| names.contains(&name)) {
                 command.hide(true)
             } else {
                 command

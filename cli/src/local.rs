@@ -11,7 +11,7 @@ use anyhow::Context as _;
 
 use crate::cluster::{AgentSettings, Cluster, Settings, machine, plan};
 use crate::roles::{self, Role, make_folder};
-use crate::signals;
+use crate::{frameworks, signals};
 
 /// Arguments of `allot local`.
 #[derive(Debug, clap::Args)]
@@ -27,24 +27,16 @@ pub(crate) struct Args {
     /// every component
     #[arg(long, default_value_t = 5050)]
     port: u16,
-    /// Serve the services framework on this port [default: 8080, or 0 with --port 0]
-    #[arg(long, value_name = "PORT")]
-    services_port: Option<u16>,
+    #[command(flatten)]
+    ports: frameworks::Ports,
     /// Run the services framework in this role, whose reservations its apps may use
     /// [default: services; `*` if the framework already ran in `*`]
     #[arg(long, value_name = "ROLE")]
     services_role: Option<allotment_types::Role>,
-    /// Serve the batch framework on this port [default: 9618, or 0 with --port 0]
-    #[arg(long, value_name = "PORT")]
-    batch_port: Option<u16>,
     /// Set the `FileSystemDomain` of the queue and the agents. Jobs with transfer lists then run in
     /// their initial directory too, as in a personal HTCondor [default: none]
     #[arg(long, value_name = "NAME")]
     file_system_domain: Option<String>,
-    /// Serve the Spark framework on this port [default: 7070 if it is free and the master uses
-    /// 5050, otherwise 0]
-    #[arg(long, value_name = "PORT")]
-    spark_port: Option<u16>,
     /// Set an agent's resources, such as `cpus:2;mem:2048;ports:[31000-31099]`; pass it once for
     /// all agents or once per agent [default for each omitted resource: an equal share of this
     /// machine]
@@ -69,15 +61,17 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let settings = settings(args)?;
     // All agents share the machine, so one of them speaks for all.
     let mut noted = false;
+    let mut is_past_batch = false;
     let on_ready = |role: &Role| {
         if role.name() == "agent" && !std::mem::replace(&mut noted, true) {
             roles::note_missing_isolators(role);
         }
-        match role.announce() {
-            // Scripts may have read up to batch's line and closed their end.
-            Err(_) if role.name() == "spark" => Ok(()),
-            announced => announced,
-        }
+        // Scripts may have read up to batch's line and closed their end.
+        let announced = role
+            .announce()
+            .or_else(|error| if is_past_batch { Ok(()) } else { Err(error) });
+        is_past_batch |= role.name() == "batch";
+        announced
     };
     let mut cluster = tokio::select! {
         cluster = Cluster::start(&settings, on_ready) => cluster?,
@@ -100,11 +94,9 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
     let folder = folder
         .canonicalize()
         .with_context(|| format!("cannot find the folder {}", folder.display()))?;
-    let frameworks = |port: Option<u16>, default: u16| match port {
-        Some(port) => port,
-        None if args.port == 0 => 0,
-        None => default,
-    };
+    let frameworks = frameworks::SHIPPED.iter();
+    let frameworks =
+        frameworks.map(|shipped| (shipped, args.ports.of(shipped.descriptor, args.port)));
     let n_agents = usize::from(args.agents);
     let shares = plan::share(machine::measure(&folder), args.agents.into());
     let nothing = Declared::default();
@@ -164,15 +156,9 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
         domain: master_domain,
         offer_timeout: args.offer_timeout,
         master_port: args.port,
-        services_port: frameworks(args.services_port, 8080),
+        frameworks: frameworks.collect(),
         services_role: args.services_role,
-        batch_port: frameworks(args.batch_port, 9618),
         file_system_domain: args.file_system_domain.clone(),
-        spark_ports: match args.spark_port {
-            Some(port) => vec![port],
-            None if args.port == 5050 => vec![allotment_spark::PORT, 0],
-            None => vec![0],
-        },
         agents: agents.collect::<anyhow::Result<_>>()?,
     })
 }

@@ -27,6 +27,7 @@ mod events;
 mod exit;
 mod files;
 mod framework;
+mod frameworks;
 mod help;
 mod http;
 mod image;

@@ -31,6 +31,8 @@ pub(crate) enum Peer {
     Services,
     Batch,
     Spark,
+    /// Any framework that is registered with the master.
+    Framework,
 }
 
 impl Peer {
@@ -39,7 +41,7 @@ impl Peer {
         match self {
             Self::Master => Kind::Master,
             Self::Agent => Kind::Agent,
-            Self::Services | Self::Batch | Self::Spark => Kind::Program,
+            Self::Services | Self::Batch | Self::Spark | Self::Framework => Kind::Program,
         }
     }
 
@@ -71,6 +73,7 @@ impl Peer {
                 "start it with `allot local` or `allot batch`, or name it with --batch or \
                  ALLOT_BATCH",
             ),
+            Self::Framework => ("the framework", "see `allot framework list` for its state"),
             Self::Spark => (
                 "the Spark framework",
                 "start it with `allot local` or `allot spark`",

@@ -8,6 +8,7 @@ use std::fmt;
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::{Command, ExitCode};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use allotment_client::enroll::{Newcomer, enroll_as};
@@ -20,6 +21,7 @@ use anyhow::Context as _;
 use crate::context::base_url;
 use crate::credentials::ADMIN;
 use crate::exit::Failure;
+use crate::frameworks::SHIPPED;
 use crate::roles::hostname;
 use crate::{clock, credentials, output, rpc};
 
@@ -48,37 +50,44 @@ pub(crate) struct Args {
     /// Set the name or address at which other machines reach this one [default: prompt]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Run these components: master, agent, services, batch, spark [default: prompt]
+    /// Run these components [default: prompt]
     #[arg(long, value_name = "ROLE,...", value_delimiter = ',')]
     roles: Vec<Unit>,
 }
 
 /// A role with a unit of systemd's.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Unit {
     Master,
     Agent,
-    Services,
-    Batch,
-    Spark,
+    /// By its index in [`SHIPPED`].
+    Framework(usize),
+}
+
+static UNITS: LazyLock<Vec<Unit>> = LazyLock::new(|| {
+    let frameworks = (0..SHIPPED.len()).map(Unit::Framework);
+    [Unit::Master, Unit::Agent]
+        .into_iter()
+        .chain(frameworks)
+        .collect()
+});
+
+impl clap::ValueEnum for Unit {
+    fn value_variants<'a>() -> &'a [Self] {
+        &UNITS
+    }
+
+    fn to_possible_value(&self) -> Option<clap::builder::PossibleValue> {
+        Some(self.name().into())
+    }
 }
 
 impl Unit {
-    const ALL: [Self; 5] = [
-        Self::Master,
-        Self::Agent,
-        Self::Services,
-        Self::Batch,
-        Self::Spark,
-    ];
-
-    const fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::Master => "master",
             Self::Agent => "agent",
-            Self::Services => "services",
-            Self::Batch => "batch",
-            Self::Spark => "spark",
+            Self::Framework(at) => SHIPPED[at].descriptor.name,
         }
     }
 
@@ -86,17 +95,15 @@ impl Unit {
         match self {
             Self::Master => Kind::Master,
             Self::Agent => Kind::Agent,
-            Self::Services | Self::Batch | Self::Spark => Kind::Program,
+            Self::Framework(_) => Kind::Program,
         }
     }
 
-    const fn text(self) -> &'static str {
+    fn text(self) -> &'static str {
         match self {
             Self::Master => include_str!("../../packaging/systemd/allot-master.service"),
             Self::Agent => include_str!("../../packaging/systemd/allot-agent.service"),
-            Self::Services => include_str!("../../packaging/systemd/allot-services.service"),
-            Self::Batch => include_str!("../../packaging/systemd/allot-batch.service"),
-            Self::Spark => include_str!("../../packaging/systemd/allot-spark.service"),
+            Self::Framework(at) => SHIPPED[at].descriptor.unit,
         }
     }
 
@@ -157,16 +164,11 @@ fn plan(args: Args) -> anyhow::Result<Plan> {
         )?,
         None => hostname(),
     };
-    let all = if join.is_some() {
-        "agent"
-    } else {
-        "master,agent,services,batch,spark"
-    };
+    let names: Vec<&str> = UNITS.iter().map(|unit| unit.name()).collect();
+    let (all, choices) = (names.join(","), names.join(", "));
+    let all = if join.is_some() { "agent" } else { &all };
     let roles = match args.roles.as_slice() {
-        [] if asks => ask(
-            "What runs here, of master, agent, services, batch and spark",
-            all,
-        )?,
+        [] if asks => ask(&format!("What runs here, of {choices}"), all)?,
         [] => all.to_owned(),
         roles => roles
             .iter()
@@ -175,11 +177,11 @@ fn plan(args: Args) -> anyhow::Result<Plan> {
             .join(","),
     };
     let roles = roles.split(',').map(|role| {
-        let mut all = Unit::ALL.into_iter();
+        let mut all = UNITS.iter().copied();
         let found = all.find(|unit| unit.name() == role.trim());
         found.ok_or_else(|| {
             Failure::Usage(format!(
-                "{role:?} is nothing that runs; name master, agent, services, batch or spark"
+                "{role:?} is not a component; choose from {choices}"
             ))
         })
     });
@@ -276,16 +278,20 @@ fn write_environment(plan: &Plan, masters: &[String], master_flags: &str) -> any
     masters.sort_unstable();
     masters.dedup();
     let name = &plan.name;
-    let text = format!(
+    let mut text = format!(
         "# Read by the units of Allotment; `systemctl restart` makes a change count.\n\
          ALLOT_MASTER={}\n\
          ALLOT_MASTER_FLAGS=\"--hostname={name} {master_flags}\"\n\
-         ALLOT_AGENT_FLAGS=\"--advertise={name}\"\n\
-         ALLOT_SERVICES_FLAGS=\"--advertise=http://{name}:8080\"\n\
-         ALLOT_BATCH_FLAGS=\"--advertise=http://{name}:9618\"\n\
-         ALLOT_SPARK_FLAGS=\"--advertise=http://{name}:7070\"\n",
+         ALLOT_AGENT_FLAGS=\"--advertise={name}\"\n",
         masters.join(",")
     );
+    for shipped in &SHIPPED {
+        let (variable, port) = (
+            shipped.descriptor.name.to_uppercase(),
+            shipped.descriptor.port,
+        );
+        text += &format!("ALLOT_{variable}_FLAGS=\"--advertise=http://{name}:{port}\"\n");
+    }
     std::fs::write(ENVIRONMENT, text).with_context(|| format!("cannot write {ENVIRONMENT}"))
 }
 

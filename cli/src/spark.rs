@@ -5,7 +5,7 @@ mod wait;
 
 use std::process::ExitCode;
 
-use allotment_spark::core::view::{AppView, PodView};
+use allotment_spark::core::view::{AppView, PodView, select};
 use hyper::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -138,7 +138,7 @@ async fn list(url: &str) -> anyhow::Result<Vec<AppView>> {
 }
 
 /// The application that `asked` names, with its pods and reasons.
-pub(crate) async fn find(ctx: &Context, asked: &str) -> anyhow::Result<AppView> {
+async fn find(ctx: &Context, asked: &str) -> anyhow::Result<AppView> {
     about(ctx, Method::GET, asked).await
 }
 
@@ -149,34 +149,16 @@ async fn about(ctx: &Context, method: Method, asked: &str) -> anyhow::Result<App
 }
 
 /// The id that is meant. Names come again with each run: they mean what goes on, else the last run.
-fn pick(mut apps: Vec<AppView>, asked: &str) -> Result<String, Failure> {
+fn pick(apps: Vec<AppView>, asked: &str) -> Result<String, Failure> {
     let asked = asked.strip_prefix("spark/").unwrap_or(asked);
-    // Spark tells names as labels: `Word count.py` as `word-count-py`.
-    let words = asked
-        .split(|c: char| !c.is_ascii_alphanumeric())
-        .filter(|word| !word.is_empty());
-    let name = words.collect::<Vec<_>>().join("-").to_lowercase();
-    let ways: [&dyn Fn(&AppView) -> bool; 4] = [
-        &|app| app.id == asked,
-        &|app| app.name == name && app.ended.is_none(),
-        &|app| app.name == name,
-        &|app| app.id.starts_with(asked) || app.id.trim_start_matches("spark-").starts_with(asked),
-    ];
-    let way = ways
-        .into_iter()
-        .find(|way| !name.is_empty() && apps.iter().any(way));
-    apps.retain(way.ok_or_else(|| {
-        Failure::NotFound(format!(
+    match select(apps, asked).as_slice() {
+        [only] => Ok(only.id.clone()),
+        [] => Err(Failure::NotFound(format!(
             "there is no Spark application {asked:?}; see `allot spark list --all`"
-        ))
-    })?);
-    match apps.last() {
-        Some(last) if apps.len() == 1 || (last.name == name && last.ended.is_some()) => {
-            Ok(last.id.clone())
-        }
-        _ => Err(Failure::Usage(format!(
+        ))),
+        several => Err(Failure::Usage(format!(
             "{asked:?} means {} applications; give an id of `allot spark list --all`",
-            apps.len()
+            several.len()
         ))),
     }
 }

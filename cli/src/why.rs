@@ -1,7 +1,10 @@
 //! `allot why`: the reason for things as they stand, asked of whoever decides them.
 //!
 //! Apps (`/x`) are decided by the services framework, jobs (`12` or `12.3`) by the batch
-//! framework, applications (`spark/ID`) by the Spark framework, everything else by the master.
+//! framework, and `NAME/ID` by the framework of that name. Anything else goes to the master, and
+//! then to every framework.
+
+mod frameworks;
 
 use std::process::ExitCode;
 
@@ -23,8 +26,8 @@ use crate::rpc::{self, Peer};
 /// Arguments of `allot why`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// App (/web), job (12 or 12.3), Spark application (spark/ID), task, framework, node or role.
-    /// If the name is ambiguous, put the kind first: `allot why role web`
+    /// App (/web), job (12 or 12.3), work of any framework (NAME/ID, such as spark/word-count),
+    /// task, framework, node or role. If the name is ambiguous, put the kind first: `allot why role web`
     #[arg(value_name = "[KIND] SUBJECT", num_args = 1..=2, required = true)]
     subject: Vec<String>,
 }
@@ -63,23 +66,43 @@ pub(crate) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<ExitCode> 
             &answer,
             &answer.lines,
         )?;
-    } else if let Some(asked) = subject.strip_prefix("spark/") {
-        match crate::spark::find(ctx, asked).await {
-            Ok(app) => {
-                let title = format!("Spark application {} is {}", app.id, app.state);
-                tell(ctx.output, &title, &app, &app.lines)?;
-            }
-            // A role may be called so, too.
-            Err(error) => ask_master(ctx, subject, None).await.map_err(|_| error)?,
-        }
     } else if let Some(asked) = job(subject) {
         let (asked, answer) = why_job(ctx, asked).await?;
         let title = format!("job {}.{}", asked.cluster, asked.proc);
         tell(ctx.output, &title, &answer, &answer.lines)?;
     } else {
-        ask_master(ctx, subject, None).await?;
+        why_anything(ctx, subject).await?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The framework that the subject names goes first, because a role can be called `NAME/ID`, too.
+async fn why_anything(ctx: &Context, subject: &str) -> anyhow::Result<()> {
+    let all = frameworks::list(ctx).await?;
+    let named = subject
+        .split_once('/')
+        .and_then(|(name, id)| Some((all.iter().find(|framework| framework.name == name)?, id)));
+    if let Some((framework, id)) = named {
+        let error = match framework.explain(Some(id)).await {
+            Ok(items) if !items.is_empty() => return frameworks::tell_all(ctx.output, &items),
+            Ok(_) => Failure::NotFound(format!(
+                "the framework {} has no work called {id:?}; `allot why framework {0}` lists what waits or fails",
+                framework.name
+            ))
+            .into(),
+            Err(error) => error,
+        };
+        return ask_master(ctx, subject, None).await.map_err(|_| error);
+    }
+    match ask_master(ctx, subject, None).await {
+        Err(error) if matches!(error.downcast_ref(), Some(Failure::NotFound(_))) => {
+            match frameworks::search(&all, subject).await.as_slice() {
+                [] => Err(error),
+                items => frameworks::tell_all(ctx.output, items),
+            }
+        }
+        answered => answered,
+    }
 }
 
 async fn ask_master(ctx: &Context, subject: &str, kind: Option<String>) -> anyhow::Result<()> {
@@ -88,7 +111,13 @@ async fn ask_master(ctx: &Context, subject: &str, kind: Option<String>) -> anyho
         kind,
     };
     let answer = ctx.operator().await?.why(request).await;
-    let answer: WhyResponse = answer.map_err(|s| ctx.refused(&s))?.into_inner();
+    let mut answer: WhyResponse = answer.map_err(|s| ctx.refused(&s))?.into_inner();
+    if answer.kind == "framework" {
+        let all = frameworks::list(ctx).await?;
+        if let Some(framework) = all.iter().find(|framework| framework.id == answer.id) {
+            answer.lines.extend(framework.troubles().await);
+        }
+    }
     let title = format!("{} {}", answer.kind, answer.id);
     tell(ctx.output, &title, &answer, &answer.lines)
 }

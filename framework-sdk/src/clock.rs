@@ -38,3 +38,13 @@ impl Clock {
         self.start + ahead
     }
 }
+
+/// The current time, for a framework's edge. A core gets the time as an argument.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the one wall clock of the runtime"
+)]
+pub fn wall_clock() -> Timestamp {
+    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    Timestamp::ZERO + since.unwrap_or_default()
+}

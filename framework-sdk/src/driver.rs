@@ -85,6 +85,11 @@ pub struct Handle {
 }
 
 impl Handle {
+    /// Waits until the queue has room for a call, or the subscription has ended.
+    pub(crate) async fn room(&self) -> Result<(), Ended> {
+        self.calls.reserve().await.map(drop).map_err(|_| Ended)
+    }
+
     /// Says one call, in order. Waits when [`Config::calls_max`] calls wait already, so a
     /// framework that calls from the task that also reads events must keep reading them.
     ///

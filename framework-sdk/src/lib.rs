@@ -4,6 +4,7 @@
 //! - [`extras`]: what a launch may say in addition.
 //! - [`config`]: who the framework is and where its masters are.
 //! - [`driver`]: the connection that keeps itself up, on tokio.
+//! - [`runtime`]: a whole framework process, with standbys, durable state and an HTTP API.
 //! - [`executor`]: the other side, a program that runs tasks.
 //! - [`session`]: the same as a pure state machine, for simulators.
 //! - [`leader`]: which of several masters leads.
@@ -40,6 +41,7 @@ mod launched;
 pub mod leader;
 mod offered;
 pub mod plan;
+pub mod runtime;
 pub mod sandbox;
 pub mod security;
 pub mod session;

@@ -17,12 +17,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use allotment_agent::Attributes;
+use allotment_framework_sdk::runtime::{Launch, StartError};
 use allotment_proto::allot::ListFrameworksRequest;
 use allotment_proto::allot::operator_client::OperatorClient;
+use allotment_security::Credentials;
 use allotment_types::{FaultDomain, Resources};
 use anyhow::Context as _;
 use futures_util::future::{join_all, select_all};
 
+use crate::frameworks::{self, Shipped};
 use crate::roles::{self, Role, make_folder};
 use crate::rpc;
 use lock::Lock;
@@ -43,16 +46,12 @@ pub(crate) struct Settings {
     pub(crate) offer_timeout: Option<Duration>,
     /// The master's port; 0 picks a free one, as for the others.
     pub(crate) master_port: u16,
-    /// The port of the services framework.
-    pub(crate) services_port: u16,
-    /// The role that it takes offers in.
+    /// The frameworks to run, each with the ports that it tries in order.
+    pub(crate) frameworks: Vec<(&'static Shipped, Vec<u16>)>,
+    /// The role that the services framework takes offers in.
     pub(crate) services_role: Option<allotment_types::Role>,
-    /// The port of the batch framework.
-    pub(crate) batch_port: u16,
     /// The name of the file system that the queue shares with the agents.
     pub(crate) file_system_domain: Option<String>,
-    /// The ports that the Spark framework tries, in order; none: it does not run.
-    pub(crate) spark_ports: Vec<u16>,
     /// The agents, in order.
     pub(crate) agents: Vec<AgentSettings>,
 }
@@ -95,27 +94,42 @@ async fn subscribed(master: &str, n: usize) -> anyhow::Result<()> {
         .with_context(|| format!("the frameworks did not subscribe within {seconds} s"))?
 }
 
-/// Starts the Spark framework on the first of its ports that is free.
-async fn start_spark(settings: &Settings, master: &str) -> anyhow::Result<Option<Role>> {
-    let mut started = None;
-    for port in &settings.spark_ports {
-        // On one machine all storage is shared.
-        let shared = settings.folder.join("spark");
-        make_folder(&shared)?;
-        let config = allotment_spark::Config {
-            listen: SocketAddr::new(IP, *port),
+/// Starts a framework on the first of its ports that is free.
+async fn start_framework(
+    (shipped, ports): &(&Shipped, Vec<u16>),
+    settings: &Settings,
+    master: &str,
+) -> anyhow::Result<Role> {
+    let descriptor = shipped.descriptor;
+    let data_dir = settings.folder.join(descriptor.name);
+    make_folder(&data_dir)?;
+    let (role, role_if_new) = roles::framework::roles(descriptor, None);
+    let mut taken = None;
+    for port in ports {
+        let launch = Launch {
             masters: vec![master.to_owned()],
+            listen: SocketAddr::new(IP, *port),
+            advertised_url: None,
+            credentials: Credentials::none(),
+            role: role.clone(),
+            role_if_new: role_if_new.clone(),
             user: roles::user(),
-            role_if_new: "spark".parse().ok(),
-            shared: shared.to_str().map(str::to_owned),
-            alone: true,
-            ..Default::default()
+            leader_lease: Duration::from_secs(10),
+            data_dir: data_dir.clone(),
+            // The folder's lock says so.
+            is_local: true,
         };
-        if started.insert(allotment_spark::start(config).await).is_ok() {
-            break;
+        let starting = match shipped.start_local {
+            Some(start) => start(launch, settings),
+            None => (descriptor.start)(launch),
+        };
+        match starting.await {
+            Err(error @ StartError::Listen(..)) => taken = Some(error),
+            started => return Ok(Role::Framework(started?)),
         }
     }
-    Ok(started.transpose()?.map(Role::Spark))
+    let error = taken.map_or_else(|| anyhow::anyhow!("no port is given"), anyhow::Error::from);
+    Err(error.context(format!("the {} framework cannot start", descriptor.name)))
 }
 
 /// A cluster that serves.
@@ -188,48 +202,19 @@ impl Cluster {
             .with_context(|| format!("agent {i} cannot start"))?;
             self.add(Role::Agent(agent), on_ready)?;
         }
-        let services = allotment_services::Config {
-            master: master_url.clone(),
-            ip: IP,
-            port: settings.services_port,
-            role: settings
-                .services_role
-                .clone()
-                .unwrap_or_else(allotment_types::Role::star),
-            role_if_new: "services"
-                .parse()
-                .ok()
-                .filter(|_| settings.services_role.is_none()),
-            user: roles::user(),
-            // The folder's lock says so.
-            alone: true,
-            ..Default::default()
-        };
-        let images = allotment_agent::ProvisionSettings::default();
-        let tags = images.tags(allotment_agent::FetcherSettings::default());
-        let services = allotment_services::start_with(services, Some(tags)).await?;
-        // Each is kept before anything else can fail, so that it is stopped then.
-        self.roles.push(Role::Services(services));
-        let batch = allotment_batch::start(allotment_batch::Config {
-            listen: SocketAddr::new(IP, settings.batch_port),
-            data_dir: settings.folder.join("batch"),
-            masters: vec![master_url.clone()],
-            user: roles::user(),
-            hostname: roles::hostname(),
-            file_system_domain: settings.file_system_domain.clone(),
-            role_if_new: "batch".parse().ok(),
-            alone: true,
-            ..Default::default()
-        })
-        .await?;
-        self.roles.push(Role::Batch(batch));
-        self.roles.extend(start_spark(settings, &master_url).await?);
-        let first_framework = 1 + settings.agents.len();
-        subscribed(&master_url, self.roles.len() - first_framework).await?;
-        for role in &mut self.roles {
-            // One that died meanwhile tells why when it is waited for.
-            role.serves().await;
+        let first_framework = self.roles.len();
+        for framework in &settings.frameworks {
+            // Each is kept before anything else can fail, so that it is stopped then.
+            self.roles
+                .push(start_framework(framework, settings, &master_url).await?);
         }
+        for role in &mut self.roles {
+            if tokio::time::timeout(SUBSCRIBE_TIMEOUT, role.serves()).await == Ok(false) {
+                let error = role.died().await;
+                return Err(error.context(format!("the {} framework cannot start", role.name())));
+            }
+        }
+        subscribed(&master_url, settings.frameworks.len()).await?;
         self.roles[first_framework..].iter().try_for_each(on_ready)
     }
 
@@ -263,7 +248,8 @@ impl Cluster {
     /// Ends all roles, frameworks first and the master last. Agents end together: each waits for
     /// its tasks.
     pub(crate) async fn stop(mut self) {
-        for stage in [&["services", "batch", "spark"][..], &["agent"], &["master"]] {
+        let frameworks: Vec<&str> = frameworks::names().collect();
+        for stage in [frameworks.as_slice(), &["agent"], &["master"]] {
             let ending = self
                 .roles
                 .extract_if(.., |role| stage.contains(&role.name()));

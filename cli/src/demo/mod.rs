@@ -127,11 +127,13 @@ fn settings(folder: PathBuf) -> anyhow::Result<Settings> {
         offer_timeout: None,
         folder,
         master_port: 0,
-        services_port: 0,
+        frameworks: crate::frameworks::SHIPPED
+            .iter()
+            .filter(|shipped| ["services", "batch"].contains(&shipped.descriptor.name))
+            .map(|shipped| (shipped, vec![0]))
+            .collect(),
         services_role: None,
-        batch_port: 0,
         file_system_domain: None,
-        spark_ports: Vec::new(),
         agents: agents.collect(),
     })
 }

@@ -1,27 +1,35 @@
 //! `allot batch`.
 
-use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_batch::Config;
+use allotment_batch::{Config, DESCRIPTOR};
 use allotment_classads::UserMaps;
+use allotment_framework_sdk::runtime::Launch;
+use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
-use super::{Common, Role, by_name, duration, hostname, serve, state_folder, usage, user};
+use super::framework::Flags;
+use super::{Role, duration, serve, state_folder, usage};
+use crate::cluster::Settings;
 use crate::context::Context;
-use crate::credentials::{Joining, hosts, note_clear};
 use crate::exit::Failure;
+use crate::frameworks::{Extension, Starting};
 
-/// Arguments of `allot batch`.
+pub(crate) const COMMAND: Extension = Extension {
+    augment: |command| {
+        Args::augment_args(command).mut_args(|arg| match arg.get_id().as_str() {
+            "user" => {
+                arg.help("Run jobs as this Unix user [default: you; under root, each job's owner]")
+            }
+            _ => arg,
+        })
+    },
+    run: |ctx, flags, matches| Box::pin(run(ctx, flags, matches)),
+};
+
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    /// Listen on this port; 0 picks a free one
-    #[arg(long, default_value_t = 9618)]
-    port: u16,
-    /// Listen on this address; 0.0.0.0 listens on all interfaces
-    #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS")]
-    ip: IpAddr,
+struct Args {
     /// Keep the queue and its history in this directory, which the leader and its standbys share
     /// [default: allot/batch in $XDG_STATE_HOME, or in ~/.local/state]
     #[arg(long, value_name = "DIR")]
@@ -29,27 +37,14 @@ pub(crate) struct Args {
     /// Set the framework's name
     #[arg(long, default_value = "batch")]
     name: String,
-    /// Receive offers in this role [default: batch; `*` if the framework already ran in `*`]
-    #[arg(long)]
-    role: Option<allotment_types::Role>,
-    /// Run jobs as this Unix user [default: you; under root, each job's owner]
-    #[arg(long)]
-    user: Option<String>,
     /// Run each job as its owner, and use --user only for owners without a Unix account; needs root
     /// [default: on under root without --user]
     #[arg(long)]
     multi_user: bool,
-    /// Advertise this URL to standbys and to agents, which fetch input files from it [default: the
-    /// listen address, or the host name when listening on all interfaces]
-    #[arg(long, value_name = "URL")]
-    advertise: Option<String>,
     /// Declare that agents with this `FileSystemDomain` attribute share this machine's files. Jobs
     /// with `should_transfer_files = IF_NEEDED` run there in their initial directory [default: none]
     #[arg(long, value_name = "NAME")]
     file_system_domain: Option<String>,
-    /// Fail over to a standby with the same data directory after the leader is silent for this long
-    #[arg(long, value_parser = duration, default_value = "10s", value_name = "DURATION")]
-    leader_lease: Duration,
     /// Wait this long for an unreachable agent to return before running its jobs again
     #[arg(long, value_parser = duration, default_value = "60s", value_name = "DURATION")]
     unreachable_grace: Duration,
@@ -60,10 +55,6 @@ pub(crate) struct Args {
     /// Load an HTCondor map file for the ClassAd function `userMap` (repeatable)
     #[arg(long, value_name = "NAME=FILE")]
     user_map: Vec<String>,
-    #[command(flatten)]
-    joining: Joining,
-    #[command(flatten)]
-    common: Common,
 }
 
 /// `licence=10`, in thousandths.
@@ -92,41 +83,35 @@ fn user_maps(given: &[String]) -> Result<UserMaps, Failure> {
     Ok(maps)
 }
 
-/// Runs the role.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+async fn run(ctx: &Context, flags: Flags, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
+    let args = Args::from_arg_matches(matches)?;
     if args.multi_user && !nix::unistd::geteuid().is_root() {
         let why = "--multi-user needs root, to access files as their owners; run it as root";
         return Err(Failure::Usage(why.to_owned()).into());
     }
-    let advertised_url = args.advertise.or_else(|| by_name(args.ip, args.port));
-    let hosts = hosts(&[advertised_url.as_deref()], args.ip);
     let data_dir = args.data.map_or_else(|| state_folder("batch"), Ok)?;
-    let joined = args.joining.join(ctx, &data_dir, hosts).await?;
-    joined.credentials.clone().use_for_process();
-    note_clear("framework", args.ip, args.port, &joined.credentials);
+    let as_owners = flags.user.is_none();
+    let (launch, common) = flags.launch(ctx, &DESCRIPTOR, data_dir).await?;
     let config = Config {
-        listen: SocketAddr::new(args.ip, args.port),
-        data_dir,
-        masters: joined.masters,
-        credentials: joined.credentials,
         name: args.name,
-        as_owners: args.user.is_none(),
+        as_owners,
         multi_user: args.multi_user,
         user_maps: user_maps(&args.user_map)?,
-        user: args.user.unwrap_or_else(user),
-        role_if_new: "batch".parse().ok().filter(|_| args.role.is_none()),
-        role: args.role.unwrap_or_else(allotment_types::Role::star),
-        hostname: hostname(),
         file_system_domain: args.file_system_domain,
-        advertised_url,
-        leader_lease: args.leader_lease,
         unreachable_grace: args.unreachable_grace,
         limits: args.limit.into_iter().collect(),
-        ..Config::default()
+        ..launch.into()
     };
     config.validate().map_err(usage)?;
-    serve(&args.common, config, async |config| {
-        allotment_batch::start(config).await.map(Role::Batch)
+    serve(&common, config, async |config| {
+        allotment_batch::start(config).await.map(Role::Framework)
     })
     .await
+}
+
+pub(crate) fn start_local(launch: Launch, settings: &Settings) -> Starting {
+    Box::pin(allotment_batch::start(Config {
+        file_system_domain: settings.file_system_domain.clone(),
+        ..launch.into()
+    }))
 }

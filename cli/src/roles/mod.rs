@@ -5,6 +5,7 @@
 pub(crate) mod agent;
 pub(crate) mod allocator;
 pub(crate) mod batch;
+pub(crate) mod framework;
 pub(crate) mod master;
 pub(crate) mod oversubscription;
 mod registries;
@@ -43,9 +44,7 @@ pub(crate) struct Common {
 pub(crate) enum Role {
     Master(allotment_master::Running),
     Agent(allotment_agent::Running),
-    Services(allotment_services::Running),
-    Batch(allotment_batch::Running),
-    Spark(allotment_spark::Running),
+    Framework(allotment_framework_sdk::runtime::Running),
 }
 
 impl Role {
@@ -54,9 +53,7 @@ impl Role {
         match self {
             Self::Master(_) => "master",
             Self::Agent(_) => "agent",
-            Self::Services(_) => "services",
-            Self::Batch(_) => "batch",
-            Self::Spark(_) => "spark",
+            Self::Framework(running) => running.name(),
         }
     }
 
@@ -65,9 +62,7 @@ impl Role {
         match self {
             Self::Master(running) => running.url(),
             Self::Agent(running) => running.url(),
-            Self::Services(running) => running.url(),
-            Self::Batch(running) => running.url(),
-            Self::Spark(running) => running.url(),
+            Self::Framework(running) => running.url(),
         }
     }
 
@@ -107,9 +102,7 @@ impl Role {
         match self {
             Self::Master(running) => running.stop().await,
             Self::Agent(running) => running.stop().await,
-            Self::Services(running) => running.stop().await,
-            Self::Batch(running) => running.stop().await,
-            Self::Spark(running) => running.stop().await,
+            Self::Framework(running) => running.stop().await,
         }
     }
 
@@ -118,9 +111,7 @@ impl Role {
         match self {
             Self::Master(running) => running.wait().await.into(),
             Self::Agent(running) => running.wait().await.into(),
-            Self::Services(running) => running.wait().await,
-            Self::Batch(running) => running.wait().await.into(),
-            Self::Spark(running) => running.wait().await,
+            Self::Framework(running) => running.wait().await,
         }
     }
 
@@ -128,9 +119,7 @@ impl Role {
     /// frameworks, of which another process may lead; false when it died before.
     pub(crate) async fn serves(&mut self) -> bool {
         match self {
-            Self::Services(running) => running.serves().await,
-            Self::Batch(running) => running.serves().await,
-            Self::Spark(running) => running.serves().await,
+            Self::Framework(running) => running.serves().await,
             Self::Master(_) | Self::Agent(_) => true,
         }
     }

@@ -44,6 +44,7 @@ mod released;
 mod restarts;
 mod rotation;
 mod run;
+mod runtime;
 mod secured;
 mod sharing;
 mod site;

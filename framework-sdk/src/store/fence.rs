@@ -18,7 +18,7 @@ const EPOCH: &str = "epoch";
 pub const LEADER: &str = "leader";
 
 /// One commit stays well below the largest message.
-const COMMIT_LEN_MAX: usize = 8 * 1024 * 1024;
+pub const COMMIT_LEN_MAX: usize = 8 * 1024 * 1024;
 
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
@@ -87,25 +87,24 @@ impl Fence {
         mut self,
         records: Vec<(String, Option<Vec<u8>>)>,
     ) -> Result<Self, FenceError> {
-        let mut merged = BTreeMap::new();
-        merged.extend(records);
-        let mut ops = Vec::new();
-        let mut len = 0;
-        for (key, value) in merged {
-            len += key.len() + value.as_ref().map_or(0, Vec::len);
-            ops.push(match value {
-                Some(value) => StoreOp::put(key, value),
-                None => StoreOp::delete(key),
-            });
-            if len > COMMIT_LEN_MAX {
-                self.commit(std::mem::take(&mut ops)).await?;
-                len = 0;
-            }
-        }
-        if !ops.is_empty() {
+        let merged = BTreeMap::from_iter(records).into_iter();
+        self.write_groups(merged.map(|record| vec![record]).collect())
+            .await?;
+        Ok(self)
+    }
+
+    /// Writes groups of records in order, in as few commits as their size allows. No group is split.
+    ///
+    /// # Errors
+    /// As [`Self::write`]. The store rejects a group that is larger than a message.
+    pub async fn write_groups(
+        &mut self,
+        groups: Vec<Vec<(String, Option<Vec<u8>>)>>,
+    ) -> Result<(), FenceError> {
+        for ops in pack(groups) {
             self.commit(ops).await?;
         }
-        Ok(self)
+        Ok(())
     }
 
     async fn commit(&mut self, ops: Vec<StoreOp>) -> Result<(), FenceError> {
@@ -156,6 +155,40 @@ impl Fence {
     }
 }
 
+/// The operations of each commit. Within one, the last record of a key counts.
+fn pack(groups: Vec<Vec<(String, Option<Vec<u8>>)>>) -> Vec<Vec<StoreOp>> {
+    let mut commits: Vec<BTreeMap<String, Option<Vec<u8>>>> = Vec::new();
+    let mut len = 0;
+    for group in groups.into_iter().filter(|group| !group.is_empty()) {
+        let added = len_of(&group);
+        match commits.last_mut() {
+            Some(commit) if len + added <= COMMIT_LEN_MAX => {
+                commit.extend(group);
+                len += added;
+            }
+            _ => {
+                commits.push(group.into_iter().collect());
+                len = added;
+            }
+        }
+    }
+    let op = |(key, value): (String, Option<Vec<u8>>)| match value {
+        Some(value) => StoreOp::put(key, value),
+        None => StoreOp::delete(key),
+    };
+    let commits = commits.into_iter();
+    commits
+        .map(|all| all.into_iter().map(op).collect())
+        .collect()
+}
+
+/// The bytes of keys and values in these records.
+pub fn len_of(records: &[(String, Option<Vec<u8>>)]) -> usize {
+    let len =
+        |(key, value): &(String, Option<Vec<u8>>)| key.len() + value.as_ref().map_or(0, Vec::len);
+    records.iter().map(len).sum()
+}
+
 fn epoch(process: &str, count: u64) -> String {
     format!("{process} {count}")
 }
@@ -174,4 +207,25 @@ async fn take_over(
         .filter(|entry| entry.key != EPOCH && entry.key != LEADER);
     let entries = entries.map(|entry| (entry.key, entry.value.to_vec()));
     Ok((version, entries.collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commits_keep_the_order_of_groups_and_split_none() {
+        let put = |key: &str, mib: usize| (key.to_owned(), Some(vec![0; mib << 20]));
+        let groups = vec![
+            vec![put("z", 3)],
+            vec![put("y", 1), ("z".to_owned(), None)],
+            Vec::new(),
+            vec![put("b", 3), put("a", 3)],
+            vec![put("c", 1)],
+        ];
+        let commits = pack(groups);
+        let keys = |ops: &Vec<StoreOp>| ops.iter().map(|op| op.key.clone()).collect::<String>();
+        assert_eq!(commits.iter().map(keys).collect::<Vec<_>>(), ["yz", "abc"]);
+        assert_eq!(commits[0][1], StoreOp::delete("z"));
+    }
 }

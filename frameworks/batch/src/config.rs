@@ -8,6 +8,7 @@ use std::time::Duration;
 use allotment_classads::UserMaps;
 use allotment_framework_sdk::LeaseError;
 use allotment_framework_sdk::election::check_lease;
+use allotment_framework_sdk::runtime::Launch;
 use allotment_framework_sdk::security::Credentials;
 use allotment_types::Role;
 
@@ -95,6 +96,28 @@ impl Default for Config {
     }
 }
 
+impl From<Launch> for Config {
+    fn from(launch: Launch) -> Self {
+        let hostname = nix::unistd::gethostname()
+            .ok()
+            .and_then(|name| name.into_string().ok());
+        Self {
+            listen: launch.listen,
+            data_dir: launch.data_dir,
+            masters: launch.masters,
+            user: launch.user,
+            role: launch.role,
+            role_if_new: launch.role_if_new,
+            hostname: hostname.unwrap_or_else(|| "localhost".to_owned()),
+            advertised_url: launch.advertised_url,
+            leader_lease: launch.leader_lease,
+            alone: launch.is_local,
+            credentials: launch.credentials,
+            ..Self::default()
+        }
+    }
+}
+
 /// Why a [`Config`] was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
@@ -112,9 +135,6 @@ pub enum ConfigError {
     /// The lease cannot be kept.
     #[error(transparent)]
     Lease(#[from] LeaseError),
-    /// The SDK refuses the rest.
-    #[error("the framework's own settings are refused: {0}")]
-    Framework(String),
 }
 
 impl Config {

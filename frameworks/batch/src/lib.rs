@@ -4,26 +4,22 @@
 //! - [`core`]: the queue as a pure state machine.
 //! - [`dag`]: graphs of jobs, as DAGMan has them.
 //! - [`store`]: what is durable, and the event logs.
-//! - [`config`]: how it is set up; [`running`]: one that serves, from [`start`] to its end;
-//!   `leadership`: having the queue or standing by for another process that has it.
-//! - `edge`: the loop, gRPC and HTTP, output transfer; `clock`, `metrics`.
+//! - [`config`]: how it is set up.
+//! - `edge`: the process around the queue, from [`start`] on: gRPC, HTTP and output transfer.
 //! - `owner`: files with the rights of a job's owner; [`pieces`]: files to and from submitters elsewhere.
 
-mod clock;
 pub mod config;
 pub mod core;
 pub mod dag;
 mod edge;
-mod leadership;
-mod metrics;
 mod owner;
 pub mod pieces;
-pub mod running;
 pub mod store;
 pub mod submit;
 pub mod table;
 
+pub use allotment_framework_sdk::runtime::{Running, StartError};
 pub use config::{Config, ConfigError};
 pub use edge::chirp::{CHIRP_CA_VARIABLE, CHIRP_VARIABLE};
 pub use edge::rights::USER_HEADER;
-pub use running::{Died, Running, StartError, start};
+pub use edge::service::{DESCRIPTOR, start};

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::LeaseError;
 use allotment_framework_sdk::election::check_lease;
+use allotment_framework_sdk::runtime::Launch;
 use allotment_framework_sdk::security::Credentials;
 use allotment_types::Role;
 
@@ -87,6 +88,24 @@ impl Default for Config {
             leave_ahead: Duration::from_secs(15 * 60),
             secrets_dir: None,
             credentials: Credentials::none(),
+        }
+    }
+}
+
+impl From<Launch> for Config {
+    fn from(launch: Launch) -> Self {
+        Self {
+            master: launch.masters.join(","),
+            ip: launch.listen.ip(),
+            port: launch.listen.port(),
+            advertised_url: launch.advertised_url,
+            role: launch.role,
+            role_if_new: launch.role_if_new,
+            user: launch.user,
+            leader_lease: launch.leader_lease,
+            alone: launch.is_local,
+            credentials: launch.credentials,
+            ..Self::default()
         }
     }
 }

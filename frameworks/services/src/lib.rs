@@ -12,8 +12,8 @@
 pub mod config;
 pub mod core;
 
-mod clock;
 mod edge;
 
+pub use allotment_framework_sdk::runtime::{Running, StartError};
 pub use config::{Config, ConfigError};
-pub use edge::{Running, StartError, start, start_with};
+pub use edge::{DESCRIPTOR, start, start_with};

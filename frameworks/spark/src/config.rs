@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use allotment_framework_sdk::election::check_lease;
+use allotment_framework_sdk::runtime::Launch;
 use allotment_framework_sdk::security::Credentials;
 use allotment_framework_sdk::{LeaseError, Role};
 
@@ -61,6 +62,26 @@ impl Default for Config {
     }
 }
 
+impl From<Launch> for Config {
+    fn from(launch: Launch) -> Self {
+        // On one machine all storage is shared.
+        let shared = launch.data_dir.to_str().filter(|_| launch.is_local);
+        Self {
+            shared: shared.map(str::to_owned),
+            masters: launch.masters,
+            listen: launch.listen,
+            advertised_url: launch.advertised_url,
+            role: launch.role,
+            role_if_new: launch.role_if_new,
+            user: launch.user,
+            leader_lease: launch.leader_lease,
+            alone: launch.is_local,
+            credentials: launch.credentials,
+            ..Self::default()
+        }
+    }
+}
+
 /// Settings that cannot work.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
@@ -107,7 +128,6 @@ impl Config {
             user: self.user.clone(),
             roles: vec![self.role.clone()],
             failover_timeout: self.failover_timeout,
-            webui_url: self.advertised_url.clone(),
             suppressed: true,
             ..Default::default()
         }

@@ -9,9 +9,9 @@
 
 pub mod core;
 
-mod clock;
 mod config;
 mod edge;
 
+pub use allotment_framework_sdk::runtime::{Running, StartError};
 pub use config::{Config, ConfigError, PORT};
-pub use edge::{Running, Site, StartError, start};
+pub use edge::{DESCRIPTOR, Site, start};

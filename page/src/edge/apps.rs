@@ -6,21 +6,13 @@ use axum::Json;
 use axum::extract::Query;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use futures_util::future::join_all;
 use http::{Method, Uri, header};
 use serde_json::{Value, json};
 
 use super::Visit;
-use super::copies::TaskName;
 use super::problem::{Answer, Problem};
 use super::remote::{items, text};
-use super::sandbox::last_words;
-use crate::model::attention::Concern;
 use crate::model::listing::{Filter, passes};
-
-/// Of so many failing apps the agent is asked what they wrote last, and waited for so long.
-const QUOTED_MAX: usize = 10;
-const QUOTE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// Marathon's API, which the browser may not ask at another address.
 pub(super) async fn marathon(
@@ -112,36 +104,4 @@ pub(super) async fn list(visit: Visit, Query(filter): Query<Filter>) -> Answer {
     Ok(Json(
         filter.page(&matched.collect::<Vec<_>>(), |row| (*row).clone()),
     ))
-}
-
-pub(super) async fn concerns(visit: &Visit) -> Result<Vec<Concern>, Problem> {
-    let why = visit.framework("services").await?.get("/v2/why").await?;
-    let mut concerns = Vec::new();
-    let mut quotes = Vec::new();
-    for (at, app) in items(&why["attention"]).iter().enumerate() {
-        let field = |name: &str| text(&app[name]).to_owned();
-        if app["state"] == "failing" && quotes.len() < QUOTED_MAX {
-            let task = TaskName {
-                id: field("lastFailedTaskId"),
-                framework: None,
-            };
-            let quote = async move { Some((at, last_words(visit, &task).await?)) };
-            quotes.push(tokio::time::timeout(QUOTE_TIMEOUT, quote));
-        }
-        concerns.push(Concern {
-            state: field("state"),
-            kind: "app",
-            id: field("id"),
-            name: field("id"),
-            extent: format!("{} of {} run", app["running"], app["instances"]),
-            headline: field("headline"),
-            next: field("next"),
-            since: app["since"].as_f64(),
-            ..Concern::default()
-        });
-    }
-    for (at, said) in join_all(quotes).await.into_iter().flatten().flatten() {
-        concerns[at].said = said;
-    }
-    Ok(concerns)
 }

@@ -1,21 +1,41 @@
-//! What waits or fails, gathered from the master and the frameworks. One that does not answer is a
-//! row of its own, and hides nothing of the others.
+//! What waits or fails, from the master and from `/v1/why` of every framework that has a URL.
+//! A framework that does not respond gets a row of its own, and hides nothing of the others.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use allotment_master::core::rows::Summary;
-use allotment_types::Timestamp;
+use allotment_framework_sdk::runtime::{Explanation, Report};
+use allotment_master::core::rows::FrameworkRow;
 use axum::Json;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::{Method, StatusCode};
 use serde_json::Value;
 
+use super::Visit;
+use super::copies::TaskName;
 use super::problem::{Answer, Problem};
-use super::remote::{items, serving, text};
-use super::{Visit, apps, jobs};
-use crate::model::attention::{self, Concern, LATELY};
-use crate::model::words::{counted, sentence};
+use super::sandbox::last_words;
+use crate::model::attention::{self, Concern};
+use crate::model::words::sentence;
 
-/// How long the list waits for one framework.
+/// How long the list waits for the frameworks.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// How many frameworks are asked: those that subscribed first. The master speaks for the others.
+const ASKED_MAX: usize = 100;
+/// For how many failed tasks of a framework the last error line is fetched, and how long it may take.
+const QUOTED_MAX: usize = 10;
+const QUOTE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A framework's response.
+enum Told {
+    /// Everything that the visitor may see of it.
+    Concerns(Vec<Concern>),
+    /// It has no `/v1/why`.
+    Nothing,
+    /// It does not respond, for this reason.
+    Silent(String),
+}
 
 pub(super) async fn all(visit: Visit) -> Answer {
     let own = visit.page.copies.of(&visit.visitor.caller);
@@ -30,77 +50,81 @@ async fn gather(visit: &Visit) -> Result<Value, Problem> {
         page.agents().await?,
         page.ended().await?,
     );
-    let own = attention::of_cluster(&summary, &agents, &ended, &visit.visitor.caller);
-    let (apps, jobs, spark) = tokio::join!(
-        told_by(&summary, "services", apps::concerns(visit)),
-        told_by(&summary, "batch", jobs::concerns(visit, summary.now)),
-        told_by(&summary, "spark", of_spark(visit, summary.now)),
-    );
-    Ok(attention::folded([own, apps, jobs, spark].concat()))
-}
-
-async fn told_by(
-    summary: &Summary,
-    name: &str,
-    asking: impl Future<Output = Result<Vec<Concern>, Problem>>,
-) -> Vec<Concern> {
-    let Some(framework) = serving(summary, name).filter(|f| f.state == "connected") else {
-        return Vec::new();
-    };
-    let why = match tokio::time::timeout(PATIENCE, asking).await {
-        Ok(Ok(concerns)) => return concerns,
-        // What he may not see is no concern of his.
-        Ok(Err(problem)) if matches!(problem.status.as_u16(), 401 | 403) => return Vec::new(),
-        Ok(Err(problem)) => problem.message,
-        Err(_) => format!("no answer within {} s", PATIENCE.as_secs()),
-    };
-    vec![Concern {
-        headline: sentence(&format!("what waits or fails there is not known: {why}")),
-        next: format!("See to `allot {name}`, and that the master reaches its address."),
-        ..attention::about(framework, "silent")
-    }]
-}
-
-async fn applications(visit: &Visit) -> Result<Value, Problem> {
-    visit
-        .framework("spark")
-        .await?
-        .get("/v1/applications")
-        .await
-}
-
-pub(super) async fn spark(visit: Visit) -> Answer {
-    applications(&visit).await.map(Json)
-}
-
-async fn of_spark(visit: &Visit, now: Timestamp) -> Result<Vec<Concern>, Problem> {
-    let all = applications(visit).await?;
-    let all = items(&all["applications"]).iter();
-    let is_news = |ended: f64| now.as_secs_f64() - ended < LATELY.as_secs_f64();
-    let troubled = all.filter(|app| {
-        let is_chosen = app["state"] == "removed" || app["state"] == "finished";
-        !is_chosen
-            && !text(&app["headline"]).is_empty()
-            && app["ended"].as_f64().is_none_or(is_news)
-    });
-    let concerns = troubled.map(|app| Concern {
-        state: if app["ended"].is_number() {
-            "failed"
-        } else {
-            "waiting"
+    let serving = summary.frameworks.iter();
+    let mut serving: Vec<_> = serving
+        .filter(|f| f.state == "connected" && f.url.is_some())
+        .collect();
+    serving.sort_by_key(|framework| framework.since);
+    serving.truncate(ASKED_MAX);
+    let responses = join_all(serving.iter().map(|framework| ask(visit, framework))).await;
+    let (mut told, mut explaining) = (Vec::new(), BTreeSet::new());
+    for (framework, response) in serving.into_iter().zip(responses) {
+        match response {
+            Told::Concerns(concerns) => {
+                explaining.insert(framework.name.as_str());
+                told.extend(concerns);
+            }
+            Told::Nothing => {}
+            Told::Silent(why) => told.push(Concern {
+                headline: sentence(&format!("what waits or fails there is not known: {why}")),
+                next: "Check its process, and that the master reaches its address.".to_owned(),
+                ..attention::about(framework, "silent")
+            }),
         }
-        .to_owned(),
-        since: app["ended"].as_f64(),
-        kind: "spark",
-        id: text(&app["id"]).to_owned(),
-        name: text(&app["name"]).to_owned(),
-        extent: format!("has {}", counted(&app["running"], "executor")),
-        headline: sentence(text(&app["headline"])),
-        next: format!(
-            "`allot why spark/{}` says what would help.",
-            text(&app["id"])
-        ),
-        ..Concern::default()
-    });
-    Ok(concerns.collect())
+    }
+    let caller = &visit.visitor.caller;
+    let own = attention::of_cluster((&summary, &explaining), &agents, &ended, caller);
+    Ok(attention::folded([own, told].concat()))
+}
+
+async fn ask(visit: &Visit, framework: &FrameworkRow) -> Told {
+    let request = async {
+        let remote = visit.remote(framework)?;
+        remote.send(Method::GET, "/v1/why", Bytes::new()).await
+    };
+    match tokio::time::timeout(PATIENCE, request).await {
+        Ok(Ok((StatusCode::OK, body))) => match serde_json::from_slice(&body) {
+            Ok(Report { items }) => Told::Concerns(concerns(visit, framework, items).await),
+            Err(_) => Told::Nothing,
+        },
+        Ok(Ok((StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _))) => Told::Concerns(Vec::new()),
+        Ok(Ok((status, body))) if status.is_server_error() => {
+            let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+            Told::Silent(
+                body["message"]
+                    .as_str()
+                    .map_or_else(|| format!("HTTP {status}"), str::to_owned),
+            )
+        }
+        Ok(Ok(_)) => Told::Nothing,
+        Ok(Err(problem)) => Told::Silent(problem.message),
+        Err(_) => Told::Silent(format!("no answer within {} s", PATIENCE.as_secs())),
+    }
+}
+
+async fn concerns(
+    visit: &Visit,
+    framework: &FrameworkRow,
+    items: Vec<Explanation>,
+) -> Vec<Concern> {
+    let (mut concerns, mut quotes) = (Vec::new(), Vec::new());
+    for (at, mut item) in items.into_iter().enumerate() {
+        if let Some(id) = item
+            .failed_task
+            .take()
+            .filter(|_| quotes.len() < QUOTED_MAX)
+        {
+            let task = TaskName {
+                id,
+                framework: None,
+            };
+            let quote = async move { Some((at, last_words(visit, &task).await?)) };
+            quotes.push(tokio::time::timeout(QUOTE_TIMEOUT, quote));
+        }
+        concerns.push(attention::of_explanation(framework, item));
+    }
+    for (at, said) in join_all(quotes).await.into_iter().flatten().flatten() {
+        concerns[at].said = said;
+    }
+    concerns
 }

@@ -1,11 +1,8 @@
 //! The batch queue: clusters, their jobs, and what those wrote.
 
-use std::collections::BTreeMap;
-
 use allotment_proto::ANSWER_LEN_MAX;
 use allotment_proto::allot::batch_client::BatchClient;
 use allotment_proto::allot::{self, JobClusterView, JobId, JobSelection, JobView};
-use allotment_types::Timestamp;
 use axum::Json;
 use axum::extract::Query;
 use serde::Deserialize;
@@ -15,14 +12,10 @@ use tonic::transport::Channel;
 use super::Visit;
 use super::problem::{Answer, Problem};
 use super::remote::Remote;
-use crate::model::attention::{Concern, LATELY};
 use crate::model::listing::Filter;
-use crate::model::words::{counted, sentence};
 
 /// Jobs of one page.
 const ROWS: u32 = 100;
-/// Of so many clusters the queue is asked why: each time it looks at all agents.
-const EXPLAINED_MAX: usize = 10;
 /// So much of the end of an output is shown, and so much is read to get there.
 const OUTPUT_SHOWN: usize = 64 << 10;
 const OUTPUT_READ: u64 = 16 << 20;
@@ -219,89 +212,4 @@ pub(super) async fn act(
         Action::Remove => client.remove_jobs(asked).await,
     };
     Ok(Json(json!({ "changed": done?.into_inner().changed })))
-}
-
-fn about(cluster: u32, name: &str, state: &str) -> Concern {
-    Concern {
-        state: state.to_owned(),
-        kind: "cluster",
-        id: cluster.to_string(),
-        name: if name.is_empty() {
-            format!("cluster {cluster}")
-        } else {
-            name.to_owned()
-        },
-        ..Concern::default()
-    }
-}
-
-/// Clusters with jobs that are held or wait, each explained by its first such job, and with jobs that
-/// failed lately.
-pub(super) async fn concerns(visit: &Visit, now: Timestamp) -> Result<Vec<Concern>, Problem> {
-    let mut queue = Queue::of(visit).await?;
-    let clusters = queue.clusters().await?;
-    let mut concerns = Vec::new();
-    for (state, word) in [("held", "held"), ("idle", "waiting")] {
-        let count = |c: &JobClusterView| if state == "held" { c.held } else { c.idle };
-        let troubled: Vec<&JobClusterView> = clusters.iter().filter(|c| count(c) > 0).collect();
-        for (at, cluster) in troubled.into_iter().enumerate() {
-            let mut concern = Concern {
-                extent: format!("{} of {}", count(cluster), counted(cluster.total, "job")),
-                headline: format!("It has jobs that are {state}."),
-                next: "Open it to see why.".to_owned(),
-                ..about(cluster.cluster, &cluster.batch_name, word)
-            };
-            let cluster = cluster.cluster;
-            let jobs = Jobs {
-                cluster: Some(cluster),
-                state: Some(state.to_owned()),
-                ..Jobs::default()
-            };
-            if at < EXPLAINED_MAX
-                && let Some(job) = queue.jobs(&jobs, 1).await?.0.pop()
-            {
-                let why = queue
-                    .why(JobId {
-                        cluster,
-                        proc: job.proc,
-                    })
-                    .await?;
-                let mut lines = why.lines.iter().map(|line| sentence(line));
-                concern.headline = lines.next().unwrap_or_default();
-                concern.next = lines.next().unwrap_or_default();
-                concern.since = Some(job.since);
-            }
-            concerns.push(concern);
-        }
-    }
-    let ended = Jobs {
-        state: Some("ended".to_owned()),
-        ..Jobs::default()
-    };
-    concerns.extend(failures(&queue.jobs(&ended, 5 * ROWS).await?.0, now));
-    Ok(concerns)
-}
-
-fn failures(ended: &[JobView], now: Timestamp) -> Vec<Concern> {
-    let mut failed: BTreeMap<u32, (&JobView, usize)> = BTreeMap::new();
-    for job in ended {
-        let is_news = now.as_secs_f64() - job.since < LATELY.as_secs_f64();
-        if is_news && job.state == "completed" && job.success == Some(false) {
-            failed.entry(job.cluster).or_insert((job, 0)).1 += 1;
-        }
-    }
-    let concerns = failed.into_values().map(|(job, n)| Concern {
-        extent: counted(n, "job"),
-        headline: match job.exit_signal {
-            Some(signal) => format!("The latest was ended by signal {signal}."),
-            None => format!("The latest exited with {}.", job.exit_code()),
-        },
-        next: format!(
-            "Open job {}.{} to see what it wrote.",
-            job.cluster, job.proc
-        ),
-        since: Some(job.since),
-        ..about(job.cluster, &job.batch_name, "failed")
-    });
-    concerns.collect()
 }

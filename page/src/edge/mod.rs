@@ -5,7 +5,7 @@
 //! - `cluster`: what is answered from them. `orders`: what changes the cluster.
 //! - `remote`: agents and frameworks, asked in the visitor's name. `sandbox`, `shell`: a task on its
 //!   agent. `apps`, `jobs`: the frameworks. `concerns`: what waits or fails in all of them.
-//! - `accounting`: usage over a period. `spark`: one Spark application.
+//! - `accounting`: usage over a period. `spark`: Spark applications.
 //! - `problem`: refusals.
 
 mod accounting;
@@ -119,7 +119,7 @@ pub fn router(master: Mount, settings: Settings) -> Router {
         )
         .route("/ui/api/apps", get(apps::list))
         .route("/ui/api/v2/{*route}", any(apps::marathon))
-        .route("/ui/api/spark", get(concerns::spark))
+        .route("/ui/api/spark", get(spark::list))
         .route("/ui/api/spark-app", get(spark::show).delete(spark::kill))
         .route("/ui/api/clusters", get(jobs::clusters))
         .route("/ui/api/jobs", get(jobs::list).post(jobs::act))

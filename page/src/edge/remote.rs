@@ -33,7 +33,7 @@ pub(super) struct Remote {
 }
 
 /// The framework of this name that serves; of several, the one whose certificate says so too.
-pub(super) fn serving<'a>(summary: &'a Summary, name: &str) -> Option<&'a FrameworkRow> {
+fn serving<'a>(summary: &'a Summary, name: &str) -> Option<&'a FrameworkRow> {
     let named = summary
         .frameworks
         .iter()
@@ -54,11 +54,15 @@ impl Visit {
             let why = format!("no framework called {name} is registered; `allot {name}` starts it");
             Problem::new(StatusCode::NOT_FOUND, why)
         })?;
+        self.remote(found)
+    }
+
+    pub(super) fn remote(&self, found: &FrameworkRow) -> Result<Remote, Problem> {
         let audience = found.principal.as_deref();
         let (trust, voucher) = self.page.master.on_behalf(&self.visitor, audience)?;
         let url = found.url.clone().unwrap_or_default();
         Ok(Remote {
-            name: name.to_owned(),
+            name: found.name.clone(),
             url,
             kind: Kind::Program,
             trust,

@@ -1,4 +1,4 @@
-//! Shows and kills one Spark application. The framework checks the visitor's permissions.
+//! Lists, shows and kills Spark applications. The framework checks the visitor's permissions.
 
 use allotment_security::{Object, Right};
 use axum::Json;
@@ -28,6 +28,11 @@ impl Application {
         }
         Ok(format!("/v1/applications/{id}"))
     }
+}
+
+pub(super) async fn list(visit: Visit) -> Answer {
+    let spark = visit.framework("spark").await?;
+    spark.get("/v1/applications").await.map(Json)
 }
 
 pub(super) async fn show(visit: Visit, Query(named): Query<Application>) -> Answer {

@@ -2,9 +2,9 @@
 //!
 //! Here is what the master's rows tell; frameworks tell of their apps and jobs themselves.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
+use allotment_framework_sdk::runtime::{Explanation, RECENT};
 use allotment_master::core::rows::{AgentRow, FrameworkRow, Summary, TaskRow};
 use allotment_security::Caller;
 use serde::Serialize;
@@ -14,10 +14,6 @@ use super::listing::ROWS;
 use super::words::{counted, sentence, size};
 use super::{agents, sees, tasks};
 
-/// For how long a failure is news.
-pub(crate) const LATELY: Duration = Duration::from_secs(15 * 60);
-/// Frameworks that explain their own work.
-const EXPLAINING: [&str; 3] = ["services", "batch", "spark"];
 /// So many things with one reason are named each; more fold into one row.
 const UNFOLDED_MAX: usize = 3;
 
@@ -26,7 +22,9 @@ const UNFOLDED_MAX: usize = 3;
 pub(crate) struct Concern {
     pub(crate) state: String,
     /// The screen that tells more of `id`.
-    pub(crate) kind: &'static str,
+    pub(crate) kind: String,
+    /// The id of the framework that reported it, if one did.
+    pub(crate) framework: String,
     pub(crate) id: String,
     pub(crate) name: String,
     /// How much of it: "2 of 90 jobs".
@@ -83,7 +81,7 @@ pub(crate) fn of_agent(agent: &AgentRow) -> Option<Concern> {
     };
     Some(Concern {
         state: state.to_owned(),
-        kind: "agent",
+        kind: "agent".to_owned(),
         id: agent.id.to_string(),
         name: agent.hostname.to_string(),
         extent: counted(agent.n_tasks, "task"),
@@ -98,7 +96,7 @@ pub(crate) fn of_agent(agent: &AgentRow) -> Option<Concern> {
 pub(crate) fn about(framework: &FrameworkRow, state: &str) -> Concern {
     Concern {
         state: state.to_owned(),
-        kind: "framework",
+        kind: "framework".to_owned(),
         id: framework.id.to_string(),
         name: framework.name.clone(),
         extent: counted(framework.n_tasks, "task"),
@@ -106,7 +104,27 @@ pub(crate) fn about(framework: &FrameworkRow, state: &str) -> Concern {
     }
 }
 
-fn of_framework(framework: &FrameworkRow, agents: &[AgentRow]) -> Option<Concern> {
+/// One item of a framework's `/v1/why`.
+pub(crate) fn of_explanation(framework: &FrameworkRow, item: Explanation) -> Concern {
+    Concern {
+        state: item.state,
+        kind: item.kind,
+        framework: framework.id.to_string(),
+        name: if item.name.is_empty() {
+            item.id.clone()
+        } else {
+            item.name
+        },
+        id: item.id,
+        extent: item.extent,
+        headline: sentence(&item.headline),
+        next: sentence(&item.next),
+        since: item.since,
+        ..Concern::default()
+    }
+}
+
+fn of_framework(framework: &FrameworkRow, explains: bool, agents: &[AgentRow]) -> Option<Concern> {
     if framework.state != "connected" {
         return Some(Concern {
             headline: "It has no connection to the master, and starts nothing.".to_owned(),
@@ -115,7 +133,6 @@ fn of_framework(framework: &FrameworkRow, agents: &[AgentRow]) -> Option<Concern
             ..about(framework, framework.state)
         });
     }
-    let explains = EXPLAINING.contains(&framework.name.as_str());
     let (asked, since) = framework.waits.filter(|_| !explains)?;
     let active = agents.iter().filter(|a| agents::state(a) == "active");
     let large = active.filter(|a| a.total.cpus >= asked.cpus && a.total.mem >= asked.mem);
@@ -152,7 +169,7 @@ fn of_failure(task: &TaskRow) -> Concern {
     let state = task.state.as_str_name();
     Concern {
         state: "failed".to_owned(),
-        kind: "task",
+        kind: "task".to_owned(),
         id: task.id.to_string(),
         name: task.name.clone(),
         extent: format!("of {}", task.framework_name),
@@ -163,16 +180,17 @@ fn of_failure(task: &TaskRow) -> Concern {
     }
 }
 
-/// What the master knows of, as far as `caller` may see it.
+/// What the master knows of, as far as `caller` may see it. The frameworks with the names in
+/// `explaining` report their own work.
 pub(crate) fn of_cluster(
-    summary: &Summary,
+    (summary, explaining): (&Summary, &BTreeSet<&str>),
     agents: &[AgentRow],
     ended: &[TaskRow],
     caller: &Caller,
 ) -> Vec<Concern> {
     let recovering = (summary.n_awaited > 0).then(|| Concern {
         state: "recovering".to_owned(),
-        kind: "agents",
+        kind: "agents".to_owned(),
         name: "the master".to_owned(),
         headline: format!(
             "It offers nothing while it waits for {}, so that quotas hold.",
@@ -186,13 +204,15 @@ pub(crate) fn of_cluster(
     let frameworks = summary.frameworks.iter().filter(is_seen);
     let failed = ended.iter().rev().filter(|task| {
         tasks::has_failed(task.state)
-            && summary.now.since(task.run.changed_at) < LATELY
-            && !EXPLAINING.contains(&&*task.framework_name)
+            && summary.now.since(task.run.changed_at) < RECENT
+            && !explaining.contains(&*task.framework_name)
             && super::sees_task(caller, task)
     });
     let mut all: Vec<Concern> = recovering.into_iter().collect();
     all.extend(agents.iter().filter_map(of_agent));
-    all.extend(frameworks.filter_map(|framework| of_framework(framework, agents)));
+    all.extend(frameworks.filter_map(|framework| {
+        of_framework(framework, explaining.contains(&*framework.name), agents)
+    }));
     all.extend(failed.map(of_failure));
     all
 }
@@ -202,7 +222,7 @@ pub(crate) fn folded(concerns: Vec<Concern>) -> Value {
     let total: usize = concerns.iter().map(|concern| 1 + concern.more).sum();
     let mut by_reason: BTreeMap<_, Vec<Concern>> = BTreeMap::new();
     for concern in concerns {
-        let reason = (concern.kind, concern.headline.clone());
+        let reason = (concern.kind.clone(), concern.headline.clone());
         by_reason.entry(reason).or_default().push(concern);
     }
     let mut rows = Vec::new();

@@ -133,7 +133,7 @@ fn many_agents_with_one_trouble_are_one_row_and_none_is_hidden_on_the_map() {
         .iter_mut()
         .for_each(|agent| agent.activity = "drained");
     all[7777].condition = Some("suspect");
-    let concerns = attention::of_cluster(&summary(&[]), &all, &[], &of_eng());
+    let concerns = attention::of_cluster((&summary(&[]), &[].into()), &all, &[], &of_eng());
     let folded = attention::folded(concerns);
     assert_eq!(folded["total"], 41);
     assert_eq!(folded["rows"][0]["name"], "host-7777");

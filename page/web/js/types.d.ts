@@ -42,6 +42,7 @@ type Cluster = {
   allocators: string[];
 };
 type Concern = Record<"state" | "kind" | "id" | "name" | "extent" | "headline" | "said" | "next", string> & {
+  framework: string;
   since: number | null;
   more: number;
 };

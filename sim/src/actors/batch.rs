@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use allotment_batch::core::framework::Request;
 use allotment_batch::core::job::JobKey;
 use allotment_batch::core::{
-    Action, Core, Durable, Effect, Effects, Input, Record, Settings, TransferProblem,
+    Action, Core, Durable, Effect, Effects, Input as Notice, Record, Settings, TransferProblem,
 };
+use allotment_framework_sdk::runtime::{Framework, Input, InputOf, Start};
 use allotment_framework_sdk::{Call, Event, Update};
 use allotment_proto::allot;
 use allotment_proto::mesos::TaskState;
@@ -118,10 +120,8 @@ impl Batch {
         {
             self.script.pop_front();
             let next_cluster = self.durable.next_cluster;
-            let input = Input::Submit {
-                ticket: 0,
-                request: submission(jobs, runs, self.job_cpus_milli, self.has_output),
-            };
+            let request = submission(jobs, runs, self.job_cpus_milli, self.has_output);
+            let input = Input::Request(0, Request::Submit(request));
             deeds.extend(self.step(now, input)?);
             if self.dead && self.durable.next_cluster == next_cluster {
                 // No answer came and the queue does not have them: the user submits again.
@@ -146,7 +146,7 @@ impl Batch {
     }
 
     pub(crate) fn on_plan(&mut self, now: Timestamp, plan: allotment_framework_sdk::Plan) {
-        let _none = self.core.step(now, Input::Plan(plan));
+        let _none = Framework::step(&mut self.core, now, Input::Plan(plan));
     }
 
     pub(crate) fn on_event(&mut self, now: Timestamp, event: &Event) -> Result<Vec<Deed>, String> {
@@ -156,23 +156,15 @@ impl Batch {
             self.on_heard(update);
         }
         let input = match event.clone() {
-            Event::Subscribed { framework } => Input::Subscribed(framework),
-            Event::Disconnected { .. } => Input::Disconnected,
-            Event::Offers(offers) => Input::Offers(offers),
-            Event::Rescinded(offer) => Input::Rescinded(offer),
             Event::Update(mut update) => {
                 if self.bug == InjectedBug::KillBlamed && update.state == TaskState::TaskKilled {
                     update.state = TaskState::TaskFailed;
                     update.reason = Some(Reason::ContainerLimitationMemory);
                 }
-                Input::Update(update)
+                Input::Event(Event::Update(update))
             }
-            Event::Error(reason) => Input::FrameworkEnded(reason),
-            Event::AgentLost(agent) => Input::AgentLost(agent),
-            Event::InverseOffers(asked) => Input::InverseOffers(asked),
-            Event::Executor { .. } | Event::Rejected { .. } | Event::InverseRescinded(_) => {
-                return Ok(Vec::new());
-            }
+            Event::Error(reason) => Input::Removed(reason),
+            event => Input::Event(event),
         };
         self.step(now, input)
     }
@@ -190,14 +182,14 @@ impl Batch {
         } else {
             Ok(())
         };
-        self.step(now, Input::Transferred { task, outcome })
+        self.step(now, Input::Notice(Notice::Transferred { task, outcome }))
     }
 
-    fn step(&mut self, now: Timestamp, input: Input) -> Result<Vec<Deed>, String> {
+    fn step(&mut self, now: Timestamp, input: InputOf<Core>) -> Result<Vec<Deed>, String> {
         if self.dead {
             return Ok(Vec::new());
         }
-        let Effects { persist, mut then } = self.core.step(now, input);
+        let Effects { persist, mut then } = Framework::step(&mut self.core, now, input);
         let mut deeds = Vec::new();
         if self.bug == InjectedBug::BatchActsEarly {
             let (calls, others) = then.into_iter().partition(|e| matches!(e, Effect::Call(_)));
@@ -339,11 +331,14 @@ impl Batch {
     }
 
     /// Another process with what the database holds.
-    pub(crate) fn restart(&mut self, now: Timestamp) -> Option<FrameworkId> {
-        self.core = Core::recover(settings(&mut self.rng), self.durable.clone(), now);
+    pub(crate) fn restart(&mut self, now: Timestamp) -> Result<Option<FrameworkId>, String> {
+        let settings = settings(&mut self.rng);
+        let (role, seed) = (settings.role.clone(), settings.seed);
+        self.core = Framework::load(settings, Start { role, seed, now }, self.durable.clone())
+            .map_err(|error| error.to_string())?;
         self.die_at = None;
         self.dead = false;
-        self.core.framework().cloned()
+        Ok(self.core.framework().cloned())
     }
 
     pub(crate) fn check_settled(&self) -> Result<(), String> {
@@ -367,16 +362,12 @@ fn job_of(task: &TaskId) -> &str {
     task.rsplit_once('.').map_or(task, |(job, _)| job)
 }
 
-fn release_all() -> Input {
-    Input::Act {
-        ticket: 0,
-        action: Action::Release,
-        selection: allot::JobSelection {
-            all: Some(true),
-            ..allot::JobSelection::default()
-        },
-        reason: None,
-    }
+fn release_all() -> InputOf<Core> {
+    let all = allot::JobSelection {
+        all: Some(true),
+        ..allot::JobSelection::default()
+    };
+    Input::Request(0, Request::Act(Action::Release, all, None))
 }
 
 pub(crate) fn settings(rng: &mut Rng) -> Settings {

@@ -145,9 +145,9 @@ impl FrameworkActor {
     ) -> Result<Option<FrameworkId>, String> {
         match self {
             Self::Elastic(_) | Self::Tenant(_) => Ok(None),
-            Self::Services(actor) => actor.restart(registry),
+            Self::Services(actor) => actor.restart(now, registry),
             Self::Spark(actor) => actor.restart(now, registry),
-            Self::Batch(actor) => Ok(actor.restart(now)),
+            Self::Batch(actor) => actor.restart(now),
         }
     }
 

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use allotment_framework_sdk::runtime::{Framework, Input, InputOf, Start};
 use allotment_framework_sdk::{Event, Task};
 use allotment_master::core::registry::Registry;
 use allotment_proto::allot;
 use allotment_services::core::health::Outcome;
-use allotment_services::core::{Core, Effect, Input, Record, Request, Settings};
+use allotment_services::core::{Core, Effect, Input as Notice, Record, Request, Settings};
 use allotment_types::{Effects, FrameworkId, Role, TaskId, Timestamp};
 use bytes::Bytes;
 use fastrand::Rng;
@@ -153,7 +154,7 @@ impl Services {
             self.next_request += 1;
             let request = request(&change);
             self.asked.insert(id, change);
-            self.step(now, Input::Request { id, request });
+            self.step(now, Input::Request(id, request));
         }
         while let Some(entry) = self.probes.first_entry()
             && entry.key().0 <= now
@@ -164,12 +165,12 @@ impl Services {
             } else {
                 Outcome::Failed("timed out".to_owned())
             };
-            let input = Input::Probed {
+            let probed = Notice::Probed {
                 task,
                 check,
                 outcome,
             };
-            self.step(now, input);
+            self.step(now, Input::Notice(probed));
         }
         if self.core.next_deadline().is_some_and(|at| at <= now) {
             self.step(now, Input::Tick);
@@ -196,8 +197,8 @@ impl Services {
         Ok(deeds)
     }
 
-    fn step(&mut self, now: Timestamp, input: Input) {
-        let effects = self.core.step(now, input);
+    fn step(&mut self, now: Timestamp, input: InputOf<Core>) {
+        let effects = Framework::step(&mut self.core, now, input);
         self.queued.append(effects);
     }
 
@@ -317,7 +318,11 @@ impl Services {
 
     /// Another process with what the store holds; requests under way are never answered, so
     /// what they asked for may or may not come.
-    pub(crate) fn restart(&mut self, registry: &Registry) -> Result<Option<FrameworkId>, String> {
+    pub(crate) fn restart(
+        &mut self,
+        now: Timestamp,
+        registry: &Registry,
+    ) -> Result<Option<FrameworkId>, String> {
         let namespace = registry.store.get(NAMESPACE);
         let entries = namespace
             .into_iter()
@@ -327,7 +332,9 @@ impl Services {
             .clone()
             .map(|(key, value)| (key, parsed(&value)))
             .collect();
-        self.core = Core::load(self.settings.clone(), self.rng.u64(..), entries)
+        let (role, seed) = (self.settings.role.clone(), self.rng.u64(..));
+        let start = Start { role, seed, now };
+        self.core = Framework::load(self.settings.clone(), start, entries.collect())
             .map_err(|error| format!("services cannot read what it wrote: {error}"))?;
         self.queued = Effects::none();
         self.writing = None;

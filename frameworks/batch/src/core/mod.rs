@@ -17,6 +17,7 @@
 //! - [`eviction`]: runs whose end is waited for; [`usage`]: what running jobs use.
 //! - `demand`: idle jobs as the master is told of them; `teams`: the role of an accounting group.
 //! - `unreachable`: the grace period of runs on unreachable agents.
+//! - [`framework`]: the queue as the SDK's runtime drives it.
 //! - `jobs`: all unfinished ones; `room`: what is left of an offer.
 //! - `gathering`: offers for a parallel job; `nodes`: how its nodes go and end.
 //! - [`outcome`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`]; [`kept`]: files in the
@@ -41,6 +42,7 @@ pub(crate) mod edits;
 pub mod event_log;
 pub mod eviction;
 pub mod factory;
+pub mod framework;
 mod gathering;
 pub mod idle;
 pub(crate) mod java;

@@ -11,7 +11,8 @@ use super::job::{Exit, Job};
 
 /// Shorter runs are not measured. Their usage comes with their exit.
 const FIRST_AFTER: Duration = Duration::from_secs(5);
-/// The interval for jobs with periodic policies, and for others.
+/// The longest interval for jobs with periodic policies, and for others. It starts at the run's age
+/// and so doubles, because most programs allocate their memory soon after they start.
 const INTERVALS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 
 /// What a run has used so far.
@@ -30,11 +31,14 @@ impl Core {
     pub fn to_measure(&self, now: Timestamp) -> Vec<(TaskId, Arc<str>)> {
         let due = self.tasks.iter().filter_map(|(task, key)| {
             let running = self.jobs.get(key)?.running()?;
-            let (since, interval) = match running.usage {
-                None => (running.run.launched, FIRST_AFTER),
-                Some((_, at)) if self.is_looked_after(key.cluster) => (at, INTERVALS.0),
-                Some((_, at)) => (at, INTERVALS.1),
+            let longest = match self.is_looked_after(key.cluster) {
+                true => INTERVALS.0,
+                false => INTERVALS.1,
             };
+            let since = running.usage.map_or(running.run.launched, |(_, at)| at);
+            let interval = since
+                .since(running.run.launched)
+                .clamp(FIRST_AFTER, longest);
             let runs = running.run.task == *task && running.ending.is_none();
             (runs && now.since(since) >= interval)
                 .then(|| (task.clone(), Arc::clone(&running.run.agent_url)))

@@ -9,6 +9,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use allotment_framework_sdk::Call;
+use allotment_framework_sdk::runtime;
 use allotment_framework_sdk::security::Credentials;
 use allotment_proto::allot::chirp_request::Operation;
 use allotment_proto::allot::{ChirpFile, ChirpRequest, JobSpec, JobUser};
@@ -24,8 +25,8 @@ use super::QueueRequest;
 use super::serve::{Server, blocking};
 use crate::core::chirp::{self, Chirp};
 use crate::core::job_ad;
+use crate::owner;
 use crate::pieces::PIECE;
-use crate::{clock, owner};
 
 /// The variable with the queue's URL, the task id and the token, separated by spaces.
 pub const CHIRP_VARIABLE: &str = "_CONDOR_CHIRP_QUEUE";
@@ -113,7 +114,7 @@ impl Server {
         }
         let change = match operation {
             Operation::GetAttribute(name) => {
-                let ad = job_ad::of(&job, clock::now().as_secs_f64());
+                let ad = job_ad::of(&job, runtime::now().as_secs_f64());
                 let value = ad.get(&name).map(ToString::to_string);
                 return Ok(value.unwrap_or_else(|| "UNDEFINED".to_owned()).into());
             }

@@ -1,10 +1,11 @@
-//! What is served over plain HTTP: metrics, and input for agents; and files as streams.
+//! What is served over plain HTTP: input for agents; and files as streams.
 
 use std::path::PathBuf;
 use std::pin::Pin;
 
+use allotment_framework_sdk::runtime::Leader;
 use allotment_proto::allot;
-use axum::extract::{Path as UrlPath, State};
+use axum::extract::Path as UrlPath;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::serve::Server;
+use super::service::Queue;
 use super::spool::{Item, send_archive};
 
 /// How much of a file is read at a time.
@@ -82,20 +83,12 @@ pub(super) async fn nothing_here(request: axum::extract::Request) -> axum::respo
         );
         return tonic::Status::unimplemented(message).into_http();
     }
-    let text = "the batch framework serves /metrics, /health and its gRPC services here\n";
+    let text = "the batch framework serves /health, /metrics, /v1/why and its gRPC services here\n";
     (StatusCode::NOT_FOUND, text).into_response()
 }
 
-pub(super) async fn metrics(State(server): State<Server>) -> impl axum::response::IntoResponse {
-    let kind = "text/plain; version=0.0.4; charset=utf-8";
-    (
-        [(axum::http::header::CONTENT_TYPE, kind)],
-        server.metrics.text(),
-    )
-}
-
 pub(super) async fn spooled(
-    State(server): State<Server>,
+    Leader { state: server, .. }: Leader<Queue>,
     UrlPath((token, at)): UrlPath<(String, String)>,
 ) -> axum::response::Response {
     let (path, user) = match server.spool.find(&token, &at) {

@@ -14,11 +14,11 @@ use tonic::Status;
 
 use super::http::Streamed;
 use super::rights::Asker;
-use crate::clock;
 use crate::core::job::JobKey;
 use crate::core::kept::{Access, below};
 use crate::pieces::{self, Pieces};
 use crate::table::{ROWS_FILE, ROWS_MAX};
+use allotment_framework_sdk::runtime;
 
 /// Spooled files leave so much of the disk to the queue's database.
 const FREE_MIN: u64 = 256 * 1024 * 1024;
@@ -67,7 +67,7 @@ pub(super) fn discard(path: &Path) {
 
 /// Removes what no folder in `used` has to do with: at once where it is `over`, else after a day.
 pub(super) fn sweep(root: &str, used: &BTreeSet<String>, over: &BTreeSet<String>) {
-    let long_ago = (clock::now().as_millis() / 1000).saturating_sub(ORPHAN_SECONDS);
+    let long_ago = (runtime::now().as_millis() / 1000).saturating_sub(ORPHAN_SECONDS);
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let folder = name.split('.').next().unwrap_or_default();

@@ -12,11 +12,11 @@ use super::http::Streamed;
 use super::rights::Asker;
 use super::serve::{Server, blocking};
 use super::{QueueRequest, kept};
-use crate::clock;
 use crate::core::job::JobKey;
 use crate::core::kept::Access;
 use crate::core::{Core, job_ad};
 use crate::store::Past;
+use allotment_framework_sdk::runtime;
 
 /// Only the disk waits for this: commands look at the expressions themselves.
 const TIDY_INTERVAL: Duration = Duration::from_secs(600);
@@ -98,7 +98,7 @@ impl Server {
     async fn tidy(&self) -> Result<(), Status> {
         let (mut left, server) = (self.left(None).await?, self.clone());
         let expired = blocking(move || {
-            left.retain(|past| !job_ad::stays(&server.past(past), clock::now().as_secs_f64()));
+            left.retain(|past| !job_ad::stays(&server.past(past), runtime::now().as_secs_f64()));
             Ok(left)
         });
         self.dismiss(&expired.await?).await?;

@@ -94,6 +94,15 @@ pub(crate) fn selected(selection: &JobSelection) -> String {
 }
 
 impl Asker {
+    /// A caller who names no Unix user.
+    pub(crate) fn of(caller: Caller, rules: &Arc<Rules>) -> Self {
+        Self {
+            caller,
+            claimed: None,
+            rules: Arc::clone(rules),
+        }
+    }
+
     pub(crate) fn may(&self, right: Right) -> Result<(), Status> {
         if self.rules.as_owners {
             if right == Right::Operate

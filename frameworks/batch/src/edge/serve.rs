@@ -1,26 +1,26 @@
 //! gRPC and HTTP: requests to the loop and answers back.
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 
+use allotment_framework_sdk::runtime::Handle;
 use allotment_framework_sdk::security::{Door, Right};
 use allotment_proto::allot;
 use allotment_proto::allot::JobSelection;
-use allotment_proto::allot::batch_server::{Batch, BatchServer};
+use allotment_proto::allot::batch_server::Batch;
 use futures_util::StreamExt as _;
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::graphs::Graphs;
-use super::http::{Streamed, async_stream, metrics, nothing_here, spooled};
+use super::http::{Streamed, async_stream};
 use super::rights::{self, Asker, Rules};
 use super::transfer::Agents;
-use super::waiters::Found;
-use super::{QueueRequest, Request as LoopRequest, kept, places};
+use super::waiters::{Found, Waiters};
+use super::{QueueRequest, kept, places};
 use crate::core::job::JobKey;
 use crate::core::{Action, Answer, Core, Refusal, view};
 use crate::edge::spool::Spool;
-use crate::metrics::Metrics;
 use crate::store::{Past, Reader, StoreError};
 
 /// The most jobs of one answer.
@@ -30,12 +30,12 @@ const WAIT_LAG_MAX: usize = 1024;
 /// The service.
 #[derive(Clone)]
 pub(crate) struct Server {
-    pub(crate) requests: mpsc::Sender<LoopRequest>,
+    pub(crate) handle: Handle<Core>,
     pub(crate) reader: Reader,
     pub(crate) agents: Agents,
     pub(crate) spool: Arc<Spool>,
     pub(crate) tokens: Arc<super::chirp::Tokens>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) waiters: Arc<std::sync::Mutex<Waiters>>,
     pub(crate) default_memory_mib: u64,
     pub(crate) rules: Arc<Rules>,
     /// The folder of checkpoints and spooled files.
@@ -51,10 +51,6 @@ pub(super) async fn blocking<T: Send + 'static>(
     done.map_err(|error| Status::internal(error.to_string()))?
 }
 
-fn stopping() -> Status {
-    Status::unavailable("the batch framework is stopping; try again when it is back")
-}
-
 fn broken(error: &StoreError) -> Status {
     Status::internal(error.to_string())
 }
@@ -67,26 +63,12 @@ fn gone(key: JobKey) -> Status {
 }
 
 impl Server {
-    /// All that is served on the one port.
-    pub(crate) fn router(self) -> axum::Router {
-        let service = BatchServer::new(self.clone())
-            .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX)
-            .max_encoding_message_size(allotment_proto::MESSAGE_LEN_MAX);
-        let http = axum::Router::new()
-            .route("/metrics", axum::routing::get(metrics))
-            .route("/spool/{token}/{at}", axum::routing::get(spooled))
-            .with_state(self);
-        tonic::service::Routes::new(service)
-            .into_axum_router()
-            .merge(http)
-            .fallback(nothing_here)
+    pub(super) fn waiters(&self) -> MutexGuard<'_, Waiters> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) async fn ask(&self, request: QueueRequest) -> Result<Answer, Status> {
-        let (reply, answer) = oneshot::channel();
-        let request = LoopRequest::Core(request, reply);
-        self.requests.send(request).await.map_err(|_| stopping())?;
-        match answer.await.map_err(|_| stopping())? {
+        match self.handle.ask(request).await? {
             Answer::Refused(refusal) => Err(refused(&refusal)),
             answer => Ok(answer),
         }
@@ -96,12 +78,7 @@ impl Server {
         &self,
         inspect: impl FnOnce(&Core) -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let (reply, answer) = oneshot::channel();
-        let inspect = LoopRequest::Inspect(Box::new(move |core| {
-            let _gone = reply.send(inspect(core));
-        }));
-        self.requests.send(inspect).await.map_err(|_| stopping())?;
-        answer.await.map_err(|_| stopping())
+        Ok(self.handle.inspect(inspect).await?)
     }
 
     /// Reads the database without blocking the runtime.
@@ -326,14 +303,13 @@ impl Batch for Server {
         self.asker(&request).await?.may(Right::View)?;
         let selection = request.into_inner().selection;
         let (events, received) = mpsc::channel(WAIT_LAG_MAX);
-        let (found, answer) = oneshot::channel();
-        let request = LoopRequest::Wait {
-            selection,
-            events,
-            found,
+        let server = self.clone();
+        let register = move |(found, remaining)| {
+            server.waiters().add(remaining, events);
+            found
         };
-        self.requests.send(request).await.map_err(|_| stopping())?;
-        let mut here: Found = answer.await.map_err(|_| stopping())?;
+        let find = move |core: &Core| Found::of(core, &selection);
+        let mut here: Found = self.handle.inspect_then(find, register).await?;
         for cluster in std::mem::take(&mut here.clusters) {
             let (ended, failed) = self.read(move |reader| reader.ended(cluster)).await?;
             if ended == 0 {
@@ -549,21 +525,6 @@ impl Batch for Server {
     ) -> Result<Response<allot::WhyJobResponse>, Status> {
         self.asker(&request).await?.may(Right::View)?;
         let key = JobKey::from(&request.into_inner().job);
-        let (mut job, unfinished) = self.find(key).await?;
-        job.spec = None;
-        if !unfinished {
-            let lines = vec![super::why::past(&job)];
-            return Ok(Response::new(allot::WhyJobResponse { job, lines }));
-        }
-        let facts = self
-            .inspect(move |core| super::why::Facts::of(core, key))
-            .await?;
-        let lines = match facts {
-            Some(facts) => facts.explain(&job, &self.agents.cluster).await,
-            None => {
-                vec![(job.reason.clone()).unwrap_or_else(|| "it has ended this moment".to_owned())]
-            }
-        };
-        Ok(Response::new(allot::WhyJobResponse { job, lines }))
+        self.why(key).await.map(Response::new)
     }
 }

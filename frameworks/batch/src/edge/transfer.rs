@@ -9,16 +9,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use allotment_framework_sdk::Cluster;
+use allotment_framework_sdk::runtime::Handle;
 use allotment_framework_sdk::sandbox::{SandboxEntry, Sandboxes, SandboxesError, Window};
 use allotment_types::{FrameworkId, TaskId};
 use futures_util::StreamExt as _;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::output_files::{OutputFiles, make_empty};
 use crate::core::checkpoints::FILES;
 use crate::core::outcome::{self, Wanted, What};
-use crate::core::{Transfer, TransferFile, TransferProblem, plugins};
+use crate::core::{Core, Input, Transfer, TransferFile, TransferProblem, plugins};
 
 /// The output of how many runs is transferred at a time.
 const PARALLEL: usize = 16;
@@ -32,8 +33,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 const PATIENCE: Duration = Duration::from_secs(600);
 /// The deepest folders that are followed.
 const DEPTH_MAX: usize = 64;
-
-type Done = (TaskId, Result<(), TransferProblem>);
 
 /// Where sandboxes are found, and as whom.
 #[derive(Debug, Clone)]
@@ -50,33 +49,18 @@ pub(crate) struct Transfers {
     slots: Arc<Semaphore>,
     tasks: JoinSet<()>,
     under_way: BTreeMap<TaskId, AbortHandle>,
-    done: mpsc::UnboundedReceiver<Done>,
-    // Bounded by the number of runs: each sends once.
-    tell: mpsc::UnboundedSender<Done>,
+    core: Handle<Core>,
 }
 
 impl Transfers {
-    pub(crate) fn new(agents: Agents) -> Self {
-        let (tell, done) = mpsc::unbounded_channel();
+    /// Dropping it aborts all transfers; agents repeat the updates that were not acknowledged.
+    pub(crate) fn new(agents: Agents, core: Handle<Core>) -> Self {
         Self {
             agents,
             slots: Arc::new(Semaphore::new(PARALLEL)),
             tasks: JoinSet::new(),
             under_way: BTreeMap::new(),
-            done,
-            tell,
-        }
-    }
-
-    /// Waits for runs whose output is here.
-    pub(crate) async fn finished(&mut self, into: &mut Vec<Done>) -> usize {
-        self.done.recv_many(into, 1024).await
-    }
-
-    /// Takes those whose output is here by now.
-    pub(crate) fn finished_now(&mut self, into: &mut Vec<Done>) {
-        while let Ok(done) = self.done.try_recv() {
-            into.push(done);
+            core,
         }
     }
 
@@ -92,23 +76,25 @@ impl Transfers {
         };
         let (local, remote): (Vec<_>, Vec<_>) = orders.into_iter().partition(empty);
         if !local.is_empty() {
-            let tell = self.tell.clone();
-            self.tasks.spawn_blocking(move || {
-                for order in local {
-                    let made = order
-                        .files
-                        .iter()
-                        .try_for_each(|file| make_empty(file, &order.access));
-                    let _gone = tell.send((order.task, made));
-                }
-            });
+            let make = |order: Transfer| {
+                let mut files = order.files.iter();
+                let outcome = files.try_for_each(|file| make_empty(file, &order.access));
+                let task = order.task;
+                Input::Transferred { task, outcome }
+            };
+            let made = tokio::task::spawn_blocking(move || local.into_iter().map(make).collect());
+            let core = self.core.clone();
+            self.tasks
+                .spawn(async move { core.notify(made.await.unwrap_or_default()).await });
         }
         for order in remote {
-            let (tell, slots) = (self.tell.clone(), Arc::clone(&self.slots));
+            let (core, slots) = (self.core.clone(), Arc::clone(&self.slots));
             let (agents, task) = (self.agents.clone(), order.task.clone());
             let under_way = self.tasks.spawn(async move {
                 let outcome = patiently(&order, &agents, &slots).await;
-                let _gone = tell.send((order.task, outcome));
+                let task = order.task;
+                core.notify(vec![Input::Transferred { task, outcome }])
+                    .await;
             });
             self.under_way.insert(task, under_way);
         }
@@ -119,11 +105,6 @@ impl Transfers {
         if let Some(under_way) = self.under_way.remove(task) {
             under_way.abort();
         }
-    }
-
-    /// Lets go; agents say again what is not acknowledged.
-    pub(crate) fn stop(&mut self) {
-        self.tasks.abort_all();
     }
 }
 

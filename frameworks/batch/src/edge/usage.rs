@@ -9,11 +9,10 @@ use axum::body::Body;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 
-use super::Request;
 use super::serve::Server;
-use crate::clock;
 use crate::core::Input;
 use crate::core::usage::Sample;
+use allotment_framework_sdk::runtime;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,7 +59,7 @@ impl Server {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let due =
-                self.inspect(|core| (core.framework().cloned(), core.to_measure(clock::now())));
+                self.inspect(|core| (core.framework().cloned(), core.to_measure(runtime::now())));
             let Ok((Some(framework), due)) = due.await else {
                 continue;
             };
@@ -77,7 +76,7 @@ impl Server {
             let mut answers = answers.ready_chunks(PARALLEL);
             while let Some(samples) = answers.next().await {
                 let input = Input::Measured(samples.into_iter().flatten().collect());
-                let _stopping = self.requests.send(Request::Tell(Box::new(input))).await;
+                self.handle.notify(vec![input]).await;
             }
         }
     }

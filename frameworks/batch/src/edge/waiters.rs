@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use allotment_proto::allot::{EndedJob, JobSelection, WaitJobsEvent};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::core::job::JobKey;
@@ -36,15 +36,10 @@ struct Waiter {
 #[derive(Debug, Default)]
 pub(crate) struct Waiters(Vec<Waiter>);
 
-impl Waiters {
-    pub(crate) fn add(
-        &mut self,
-        core: &Core,
-        selection: &JobSelection,
-        events: mpsc::Sender<Result<WaitJobsEvent, Status>>,
-        found: oneshot::Sender<Found>,
-    ) {
-        let mut here = Found::default();
+impl Found {
+    /// The counts of a selection, and its unfinished jobs.
+    pub(crate) fn of(core: &Core, selection: &JobSelection) -> (Self, BTreeSet<JobKey>) {
+        let mut here = Self::default();
         let mut remaining = BTreeSet::new();
         let mut clusters: BTreeSet<u32> = selection.clusters.iter().copied().collect();
         if selection.all == Some(true) {
@@ -71,7 +66,16 @@ impl Waiters {
                 here.total += 1;
             }
         }
-        let _gone = found.send(here);
+        (here, remaining)
+    }
+}
+
+impl Waiters {
+    pub(crate) fn add(
+        &mut self,
+        remaining: BTreeSet<JobKey>,
+        events: mpsc::Sender<Result<WaitJobsEvent, Status>>,
+    ) {
         if !remaining.is_empty() {
             self.0.push(Waiter {
                 remaining,

@@ -48,7 +48,7 @@ impl Facts {
             gathers: core.gathers_for(),
             reason: core.wait_reason(key),
             is_over_quota: core.is_over_quota(job.size),
-            surroundings: core.surroundings(crate::clock::now()),
+            surroundings: core.surroundings(allotment_framework_sdk::runtime::now()),
             ports: job.size.ports,
             wants: core.wants(key).cloned(),
             short: core.short_of(key),

@@ -18,6 +18,7 @@
 //! - [`ports`], [`container_info`], `tags`: what a task gets of its ports, its container and image.
 //! - [`absence`]: agents that will be away.
 //! - `events`: what the master reports; `probes`: what instances say of their health.
+//! - `framework`: the core as the SDK's runtime drives it.
 //! - [`told`]: what others hear as it happens.
 //! - [`request`], `reads`, `writes`, `view`, `task_stats`, [`why`]: the REST API without HTTP.
 //! - [`record`]: what is durable, and how a core is loaded from it; [`history`]: earlier versions.
@@ -38,6 +39,7 @@ mod converge;
 pub mod dependencies;
 pub mod deployment;
 mod events;
+mod framework;
 pub mod funnel;
 pub mod group;
 pub mod health;
@@ -209,7 +211,7 @@ pub enum Input {
     },
     /// What agents there are and what they have free; asked for before `why` is answered.
     Agents(Vec<AgentRoom>),
-    /// The agents that have stopped responding; told before each request.
+    /// The agents that have stopped responding.
     Suspects(Arc<BTreeSet<AgentId>>),
     /// The master removed the framework while no process was there; its tasks are being killed.
     /// The next subscription makes a new one.

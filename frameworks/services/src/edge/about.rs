@@ -1,13 +1,18 @@
 //! What each process answers by itself: who it is, who leads, its settings, its API.
 
 use allotment_framework_sdk::leader;
+use allotment_framework_sdk::runtime::{Status, host_and_port};
+use axum::extract::State;
 use serde_json::{Value, json};
-use tokio::sync::oneshot;
 
-use super::http::{Phase, START_PATIENCE, Service};
-use super::{Message, proxy};
-
+use super::Services;
+use super::http::Shared;
 use crate::core::answer::Answer;
+
+type Process = allotment_framework_sdk::runtime::Process<Services>;
+
+/// How long a browser waits for the leading master to be found.
+const FIND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Marathon's version, whose API this is: clients read it to know what they may use.
 const MARATHON_VERSION: &str = "1.11.24";
@@ -16,82 +21,80 @@ const MARATHON_VERSION: &str = "1.11.24";
 pub(super) const API: &str = include_str!("api.raml");
 
 /// Sends a browser to the page, which the masters serve.
-pub(super) async fn to_page(service: &Service) -> Answer {
-    let masters: Vec<String> = service
-        .settings
-        .master
-        .split(',')
-        .map(str::to_owned)
-        .collect();
-    let found = tokio::time::timeout(START_PATIENCE, leader::find(&masters)).await;
-    let master = match found {
+pub(super) async fn to_page(process: &Process) -> Answer {
+    let masters = &process.config.subscription.masters;
+    let master = match tokio::time::timeout(FIND_TIMEOUT, leader::find(masters)).await {
         Ok(Ok(leader)) => leader.url,
-        _ => masters.into_iter().next().unwrap_or_default(),
+        _ => masters.first().cloned().unwrap_or_default(),
     };
-    let scheme = if service.is_secured { "https" } else { "http" };
-    let place = proxy::place(&master).trim_end_matches('/');
+    let scheme = if process.config.credentials.are_there() {
+        "https"
+    } else {
+        "http"
+    };
+    let place = host_and_port(&master).trim_end_matches('/');
     Answer {
         location: Some(format!("{scheme}://{place}/ui/#/apps")),
         ..Answer::empty(302)
     }
 }
 
-pub(super) async fn info(service: &Service) -> Answer {
-    let framework = {
-        let serving = *service.phase.borrow() == Phase::Serving;
-        let (reply, answer) = oneshot::channel();
-        let sent = serving && service.messages.send(Message::Stats(reply)).await.is_ok();
-        if sent {
-            answer.await.ok().and_then(|s| s.framework)
-        } else {
-            None
+pub(super) async fn info(State(process): Shared) -> Answer {
+    let leading = process.leading();
+    let framework = match &leading {
+        Some(leader) => {
+            let id = leader
+                .handle
+                .peek(|core| core.framework().map(ToString::to_string));
+            id.await.unwrap_or_default()
         }
+        None => None,
     };
-    let port = service
-        .address
+    let port = process
+        .url
         .rsplit(':')
         .next()
         .and_then(|p| p.parse::<u16>().ok());
-    let settings = &service.settings;
+    let settings = &process.service.settings;
     Answer::ok(json!({
         "name": settings.name,
         "version": MARATHON_VERSION,
         "buildref": format!("allotment-{}", env!("CARGO_PKG_VERSION")),
-        "elected": *service.phase.borrow() == Phase::Serving,
-        "leader": leader_place(service),
+        "elected": leading.is_some(),
+        "leader": leader_place(&process),
         "frameworkId": framework,
-        "marathon_config": config(service),
+        "marathon_config": config(&process),
         "zookeeper_config": {},
         "http_config": { "http_port": port, "https_port": Value::Null },
     }))
 }
 
 /// `host:port` of the process that leads.
-fn leader_place(service: &Service) -> Option<String> {
-    match &*service.phase.borrow() {
-        Phase::Serving => Some(service.address.clone()),
-        Phase::Standby(leader) => Some(proxy::place(leader).to_owned()),
-        Phase::Waiting(_) | Phase::Dead(_) => None,
+fn leader_place(process: &Process) -> Option<String> {
+    match &*process.status().borrow() {
+        Status::Leading => Some(host_and_port(&process.url).to_owned()),
+        Status::Standby(leader) => Some(host_and_port(leader).to_owned()),
+        Status::Waiting(_) | Status::Stopped(_) => None,
     }
 }
 
-pub(super) fn leader(service: &Service) -> Answer {
-    match leader_place(service) {
+pub(super) async fn leader(State(process): Shared) -> Answer {
+    match leader_place(&process) {
         Some(leader) => Answer::ok(json!({ "leader": leader })),
         None => Answer::refuse(404, "There is no leader"),
     }
 }
 
 /// The settings that are in force, by Marathon's names.
-pub(super) fn config(service: &Service) -> Value {
-    let settings = &service.settings;
+pub(super) fn config(process: &Process) -> Value {
+    let settings = &process.service.settings;
     let (min, max) = settings.service_ports;
     let mut features = vec!["external_volumes", "gpu_resources", "task_killing"];
     features.push("secrets");
     json!({
         "master": settings.master,
         "framework_name": settings.name,
-        "mesos_role": service.role.get().as_str(),
+        "mesos_role": process.role().as_str(),
         "ha": true,
         "local_port_min": min,
         "local_port_max": max,

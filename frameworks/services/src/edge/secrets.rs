@@ -15,9 +15,9 @@ use allotment_proto::mesos::{Secret, secret};
 use allotment_types::AgentId;
 use tokio::io::AsyncReadExt;
 
-use crate::clock;
 use crate::core::container_info::secrets;
 use crate::core::secret::{LEN_MAX, awaited};
+use allotment_framework_sdk::runtime;
 
 /// Where they come from.
 #[derive(Debug, Clone)]
@@ -190,7 +190,7 @@ fn failure(agent: &AgentId, task: &Task, why: String) -> Update {
         exit: None,
         sandbox: None,
         healthy: None,
-        timestamp: clock::now().as_secs_f64(),
+        timestamp: runtime::now().as_secs_f64(),
         uuid: None,
     }
 }

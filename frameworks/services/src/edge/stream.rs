@@ -14,11 +14,10 @@ use serde_json::{Value, json};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::http::Phase;
 use super::rights;
-use crate::clock;
 use crate::core::id::iso;
 use crate::core::told::Told;
+use allotment_framework_sdk::runtime::{self, Status};
 
 /// A listener that is further behind is cut off.
 const BEHIND_MAX: usize = 16 * 1024;
@@ -71,7 +70,7 @@ pub(super) struct Listener {
 impl Hub {
     pub(super) fn new() -> Self {
         Self {
-            run: clock::now().as_millis(),
+            run: runtime::now().as_millis(),
             log: Arc::new(Mutex::new(Log {
                 next: 1,
                 kept: VecDeque::new(),
@@ -85,7 +84,7 @@ impl Hub {
     pub(super) fn tell(&self, mut told: Told) {
         if let Value::Object(fields) = &mut told.body {
             fields.insert("eventType".to_owned(), json!(told.kind));
-            fields.insert("timestamp".to_owned(), json!(iso(clock::now())));
+            fields.insert("timestamp".to_owned(), json!(iso(runtime::now())));
         }
         let text = told.body.to_string();
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
@@ -131,8 +130,7 @@ impl Hub {
     pub(super) fn listen(
         &self,
         listener: Listener,
-        mut phase: watch::Receiver<Phase>,
-        mut stop: watch::Receiver<bool>,
+        mut status: watch::Receiver<Status>,
     ) -> Response<Body> {
         let (say, said) = mpsc::channel::<Result<Bytes, std::convert::Infallible>>(2);
         let (missed, is_whole, mut live) = self.follow(listener.last.as_deref());
@@ -162,8 +160,7 @@ impl Hub {
                 let heard = tokio::select! {
                     next = next => next,
                     () = say.closed() => return None,
-                    _ = phase.wait_for(|phase| *phase != Phase::Serving) => return None,
-                    _ = stop.wait_for(|stop| *stop) => return None::<()>,
+                    _ = status.wait_for(|status| *status != Status::Leading) => return None::<()>,
                 };
                 let text = match heard {
                     Err(_) => Some(Bytes::from_static(b":\n\n")),

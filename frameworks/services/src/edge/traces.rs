@@ -1,23 +1,17 @@
-//! What of the core's effects begins and ends a trace: each deployment, until an app's first task.
+//! Starts a trace with each deployment. It ends with the app's first task.
 
-use allotment_traces::Traces;
+use allotment_framework_sdk::runtime::{self, traces::Traces};
 use allotment_types::Timestamp;
 
-use crate::clock;
-use crate::core::Effect;
-use crate::core::id::{InstanceId, Version};
+use crate::core::id::Version;
+use crate::core::told::Told;
 
-/// Called when what the effect depends on is durable.
-pub(super) fn observe(traces: &mut Traces, effect: &Effect) {
-    match effect {
+/// Called when the change behind the event is durable.
+pub(super) fn observe(traces: &mut Traces, told: &Told) {
+    match told.kind {
         _ if !traces.are_wanted() => {}
-        Effect::Call(call) | Effect::CallWith(call, _) => {
-            traces.on_call(clock::now(), call, |task| {
-                Some(InstanceId::of_task(task.id.as_str())?.0.to_string())
-            })
-        }
-        Effect::Tell(told) if told.kind == "group_change_success" => {
-            let now = clock::now();
+        "group_change_success" => {
+            let now = runtime::now();
             // A version is the time at which its change came.
             let version = told.body["version"].as_str().and_then(Version::parse);
             let received = version.map_or(now, |v| Timestamp::from_millis(v.0).min(now));
@@ -25,9 +19,7 @@ pub(super) fn observe(traces: &mut Traces, effect: &Effect) {
                 traces.on_submitted(app.to_string(), received, now);
             }
         }
-        Effect::Tell(told) if told.kind == "deployment_success" => {
-            told.apps.iter().for_each(|app| traces.forget(app.as_str()));
-        }
+        "deployment_success" => told.apps.iter().for_each(|app| traces.forget(app.as_str())),
         _ => {}
     }
 }

@@ -5,6 +5,7 @@
 //! - `app`, `pod`: what is known; `books`: the one way to change it; `record`: what is durable.
 //! - `asking`: what is demanded of the master; `offers`: which pod goes where; `launch`: a pod as a
 //!   task, which `start.sh` begins.
+//! - `framework`: the core as the SDK's runtime drives it.
 //! - `admission`: the room that a driver needs.
 //! - `life`: what becomes of pods when tasks end, agents go and drivers fall silent.
 //! - [`view`], `why`: what people see; `survey`: what the cluster has.
@@ -14,6 +15,7 @@ mod api;
 mod app;
 mod asking;
 mod books;
+mod framework;
 mod launch;
 mod life;
 pub mod manifest;

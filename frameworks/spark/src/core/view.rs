@@ -60,6 +60,33 @@ pub struct PodView {
     pub message: String,
 }
 
+/// The applications that `asked` means, of `apps` in the order of their creation: by id, name or id
+/// prefix. A name that was used several times means the running ones, or else the last run.
+pub fn select(mut apps: Vec<AppView>, asked: &str) -> Vec<AppView> {
+    // Spark sends names as labels: `Word count.py` as `word-count-py`.
+    let words = asked
+        .split(|c: char| !c.is_ascii_alphanumeric())
+        .filter(|word| !word.is_empty());
+    let name = words.collect::<Vec<_>>().join("-").to_lowercase();
+    let ways: [&dyn Fn(&AppView) -> bool; 4] = [
+        &|app| app.id == asked,
+        &|app| app.name == name && app.ended.is_none(),
+        &|app| app.name == name,
+        &|app| app.id.starts_with(asked) || app.id.trim_start_matches("spark-").starts_with(asked),
+    ];
+    let way = ways
+        .into_iter()
+        .find(|way| !name.is_empty() && apps.iter().any(way));
+    apps.retain(|app| way.is_some_and(|way| way(app)));
+    if apps
+        .last()
+        .is_some_and(|last| last.name == name && last.ended.is_some())
+    {
+        apps.drain(..apps.len() - 1);
+    }
+    apps
+}
+
 impl PodView {
     fn of(pod: &Pod) -> Self {
         let (state, since, message) = match &pod.state {

@@ -266,6 +266,6 @@ fn brief(resources: &Resources) -> String {
     )
 }
 
-fn executors(n: usize) -> String {
+pub(super) fn executors(n: usize) -> String {
     format!("{n} executor{}", if n == 1 { "" } else { "s" })
 }

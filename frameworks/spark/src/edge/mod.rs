@@ -1,138 +1,176 @@
-//! The process around the core.
+//! The framework as a [`Service`] of the SDK's runtime.
 //!
-//! - `http`: what is served; `rights`: to whom; `token`: how Spark says who it is; `proxy`: the way on
-//!   to the process that leads.
-//! - `leadership`: leading and standing by; `driver`: the loop that owns the core while it leads.
-//! - `metrics`: what its name says.
+//! - `http`: the routes. `rights`: who may use them. `token`: how Spark authenticates.
 
-mod driver;
 mod http;
-mod leadership;
-mod metrics;
-mod proxy;
 mod rights;
 mod token;
 
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_framework_sdk::default_role::DefaultRole;
-use allotment_framework_sdk::security::{Incoming, refuse_foreign_pages};
-use allotment_framework_sdk::{Cluster, Store};
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tracing::error;
+use ::http::request::Parts;
+use allotment_framework_sdk::Cluster;
+use allotment_framework_sdk::runtime::{
+    self, Access, Context, Descriptor, Explanation, Failure, Leader, Metric, Process, Query,
+    Replicated, Routes, Running, Service, StartError, Storage as _, Term,
+};
+use allotment_framework_sdk::security::Door;
+use axum::response::{IntoResponse as _, Response};
 
 pub use self::http::Site;
-use self::leadership::Phase;
-use crate::config::{Config, ConfigError};
+use self::token::Signer;
+use crate::config::{Config, PORT};
+use crate::core::{Answer, Core, Effect, Survey};
 
-/// How long a clean stop waits for connections: watches that are passed on never end.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Spark's client gives up after 10 s.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Why the role did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The settings cannot work.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The port cannot be had.
-    #[error(
-        "cannot listen on {0}: {1}; stop what uses it, or give another port (0 picks a free one)"
-    )]
-    Listen(SocketAddr, std::io::Error),
-}
-
-/// A process that serves.
-#[derive(Debug)]
-pub struct Running {
-    url: String,
-    stop: watch::Sender<bool>,
-    phase: watch::Receiver<Phase>,
-    /// `None` once its end was told.
-    main: Option<JoinHandle<anyhow::Result<()>>>,
-    server: JoinHandle<()>,
-}
+/// How `allot` ships this framework.
+pub const DESCRIPTOR: Descriptor = Descriptor {
+    name: Spark::NAME,
+    about: "Run the Apache Spark framework, or manage Spark applications\n\n\
+            Example: `allot spark --master http://master1:5050 --shared /mnt/shuffle`",
+    port: PORT,
+    is_port_fixed: false,
+    unit: include_str!("../../allot-spark.service"),
+    start: |launch| Box::pin(start(launch.into())),
+};
 
 /// Starts to serve. Until a master is reached, requests are answered 503.
 ///
 /// # Errors
-/// The settings cannot work, or the port is taken.
-pub async fn start(mut config: Config) -> Result<Running, StartError> {
-    config.validate()?;
-    let store = Store::new(&config.masters, &config.name).map_err(ConfigError::from)?;
-    let cluster = Cluster::new(&config.masters).map_err(ConfigError::from)?;
-    let taken = |error| StartError::Listen(config.listen, error);
-    let listener = tokio::net::TcpListener::bind(config.listen)
-        .await
-        .map_err(taken)?;
-    let url = format!("http://{}", listener.local_addr().map_err(taken)?);
-    let advertised = config.advertised_url.as_deref().unwrap_or(&url);
-    config.advertised_url = Some(advertised.trim_end_matches('/').to_owned());
-
-    let (stop, stopped) = watch::channel(false);
-    let (phase, phases) =
-        watch::channel(Phase::Waiting("the masters were not asked yet".to_owned()));
-    let service = http::Service::new(config.clone(), cluster.clone(), phases.clone());
-    let router =
-        http::router(Arc::new(service)).layer(axum::middleware::from_fn(refuse_foreign_pages));
-    let incoming = Incoming::new(listener, config.credentials.clone());
-    let served = incoming.serve(router, Box::pin(leadership::told(stopped.clone())));
-    let server = tokio::spawn(async move {
-        if let Err(error) = served.await {
-            error!(%error, "HTTP is no longer served");
-        }
-    });
-    let process = leadership::Process {
-        role: DefaultRole::new(config.role.clone(), config.role_if_new.clone()),
-        config,
-        store,
-        cluster,
-        phase,
+/// The settings are invalid, or the port is taken.
+pub async fn start(config: Config) -> Result<Running, StartError> {
+    let valid = config.validate();
+    valid.map_err(|error| StartError::Framework(error.into()))?;
+    let process = runtime::Config {
+        role_if_new: config.role_if_new.clone(),
+        advertised_url: config.advertised_url.clone(),
+        credentials: config.credentials.clone(),
+        leader_lease: config.leader_lease,
+        alone: config.alone,
+        response_timeout: Some(RESPONSE_TIMEOUT),
+        ..runtime::Config::new(config.subscription(), config.listen)
     };
-    Ok(Running {
-        url,
-        stop,
-        phase: phases,
-        main: Some(tokio::spawn(process.run(stopped))),
-        server,
-    })
+    runtime::serve(Spark { config }, (), process).await
 }
 
-impl Running {
-    /// Where it serves, for example `http://127.0.0.1:7070`.
-    pub fn url(&self) -> &str {
-        &self.url
+#[derive(Debug)]
+struct Spark {
+    config: Config,
+}
+
+impl Service for Spark {
+    type Framework = Core;
+    type Storage = Replicated;
+    type Edge = Cluster;
+    /// `None` without TLS.
+    type State = Option<Signer>;
+
+    const NAME: &'static str = "spark";
+    const WHY: Access = Access::PerObject;
+    const BODY_LEN_MAX: usize = crate::core::request::BODY_LEN_MAX;
+
+    fn routes(routes: Routes<Self>) -> Routes<Self> {
+        http::routes(routes)
     }
 
-    /// Waits until Spark is answered, here or by the process that leads. False when it died before,
-    /// and [`Self::wait`] says why.
-    pub async fn serves(&mut self) -> bool {
-        self.phase
-            .wait_for(|phase| !matches!(phase, Phase::Waiting(_)))
-            .await
-            .is_ok()
-    }
-
-    /// Stops serving and gives leadership up; executors and drivers run on.
-    pub async fn stop(self) {
-        self.stop.send_replace(true);
-        if let Some(main) = self.main {
-            let _ = main.await;
+    async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<((), Cluster, Option<Signer>)> {
+        let stored = term.stored.extract_if(.., |(key, _)| key == token::KEY);
+        let mut secret = stored.last().map(|(_, secret)| secret);
+        // None is made without TLS, where anyone could read it and use it later.
+        if secret.is_none() && self.config.credentials.are_there() {
+            secret = Some(token::secret()?);
+            let record = (token::KEY.to_owned(), secret.clone());
+            term.storage.commit(vec![vec![record]]).await?;
         }
-        let _ = tokio::time::timeout(STOP_TIMEOUT, self.server).await;
+        let signer = secret.as_deref().map(Signer::new);
+        Ok(((), term.process.cluster.clone(), signer))
     }
 
-    /// Waits until it dies by itself, and says why.
-    pub async fn wait(&mut self) -> anyhow::Error {
-        let ended = match &mut self.main {
-            Some(main) => main.await.unwrap_or_else(|panic| Err(panic.into())),
-            None => Ok(()),
-        };
-        self.main = None;
-        ended
-            .err()
-            .unwrap_or_else(|| anyhow::anyhow!("the Spark framework was stopped"))
+    async fn perform(&self, cluster: &mut Cluster, effect: Effect, context: &mut Context<Self>) {
+        match effect {
+            Effect::Call(call) => context.call(call),
+            Effect::CallWith(call, extras) => context.call_with(call, extras),
+            Effect::Answer(id, answer) => context.respond(id, answer),
+            Effect::Tell(id, lines) => context.send(id, lines),
+            Effect::Survey => context.spawn(survey(cluster.clone())),
+        }
+    }
+
+    async fn explain(
+        process: &Process<Self>,
+        leader: &Leader<Self>,
+        query: Query,
+    ) -> Result<Vec<Explanation>, Failure> {
+        refresh_survey(process, leader).await;
+        leader.handle.explain(query).await
+    }
+
+    fn metrics(&self, core: Option<&Core>) -> Vec<Metric> {
+        let stats = core.map(Core::stats).unwrap_or_default();
+        vec![
+            Metric::gauge("leader", "1 while this process leads", core.is_some()),
+            Metric::gauge(
+                "applications",
+                "Applications that have not ended",
+                stats.applications,
+            ),
+            Metric::gauge(
+                "pods_waiting",
+                "Executors and drivers that wait for resources",
+                stats.waiting,
+            ),
+            Metric::gauge(
+                "pods_running",
+                "Executors and drivers that have a task",
+                stats.running,
+            ),
+            Metric::counter(
+                "pods_launched",
+                "Executors and drivers launched",
+                stats.launched,
+            ),
+            Metric::counter(
+                "pods_failed",
+                "Executors and drivers that failed by themselves",
+                stats.failed,
+            ),
+            Metric::counter(
+                "pods_lost",
+                "Executors and drivers that were drained, preempted or lost with their agent",
+                stats.lost,
+            ),
+        ]
+    }
+
+    fn authenticate(
+        process: &Process<Self>,
+        signer: &Option<Signer>,
+        request: &Parts,
+        door: Door,
+    ) -> Result<Door, Failure> {
+        rights::authenticate(process, signer.as_ref(), request, door)
+    }
+
+    fn intercept(request: &Parts) -> Option<Response> {
+        http::decline_websocket(request)
+    }
+
+    fn render(failure: Failure) -> Response {
+        Answer::from(failure).into_response()
+    }
+}
+
+async fn survey(cluster: Cluster) -> Option<Survey> {
+    let (agents, shares) = tokio::join!(cluster.details(), cluster.shares());
+    Some(Survey::of(&agents.ok()?, shares.ok()?))
+}
+
+/// Tells the core what the cluster has, if something waits.
+async fn refresh_survey(process: &Process<Spark>, leader: &Leader<Spark>) {
+    if leader.handle.peek(|core| core.stats().waiting > 0).await == Ok(true) {
+        let survey = survey(process.cluster.clone()).await;
+        leader.handle.notify(Vec::from_iter(survey)).await;
     }
 }

@@ -1,114 +1,117 @@
-//! Who asks, and whether he may: *view* in a role to look at its applications, *run* for all else.
+//! Authentication by Spark's tokens, and permissions: `view` in a role to see its applications, and
+//! `run` for everything else.
 
 use std::sync::Arc;
 
 use allotment_framework_sdk::Role;
+use allotment_framework_sdk::runtime::{self, Failure, Leader, Process};
 use allotment_framework_sdk::security::{
     Caller, Certified, Denied, Door, Identity, Material, Object, Peer, Right,
 };
-use http::{HeaderMap, header};
+use axum::extract::{ConnectInfo, FromRequestParts};
+use http::request::Parts;
+use http::{StatusCode, header};
 
-use super::http::Service;
+use super::Spark;
 use super::token::{PREFIX, Signer};
-use crate::clock;
 use crate::core::Answer;
 
-/// Somebody who asks.
+/// An authenticated client.
 pub(super) struct Visitor {
     pub(super) door: Door,
     pub(super) caller: Caller,
-    /// What a driver shows in his name: a new token if he has a certificate, else the one he came with.
+    /// What a driver sends in the caller's name: a new token for a caller with a certificate, or
+    /// else the one in the request.
     pub(super) token: Option<String>,
+    peer: Peer,
 }
 
-async fn caller(door: &Door) -> Result<Caller, Answer> {
-    door.caller().await.map_err(|status| {
-        let is_unknown = status.code() == tonic::Code::Unauthenticated;
-        Answer::refuse(if is_unknown { 401 } else { 503 }, status.message())
-    })
+fn bearer(request: &Parts) -> Option<&str> {
+    let authorization = request.headers.get(header::AUTHORIZATION)?;
+    authorization.to_str().ok()?.strip_prefix("Bearer ")
 }
 
-impl Service {
-    /// `audited` starts as the door of the request's headers, and becomes that of Spark's token if
-    /// the request has one.
-    pub(super) async fn visitor(
-        &self,
-        (peer, audited): (&Peer, &mut Door),
-        headers: &HeaderMap,
-        signer: Option<&Signer>,
-    ) -> Result<Visitor, Answer> {
-        let door = audited.clone();
-        // A standby shows its own certificate, also for those who showed it none.
-        let is_certified = door.is_certified();
-        let bearer = headers
-            .get(header::AUTHORIZATION)
-            .and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-        let door = match (bearer, signer, self.identity()) {
-            (Some(token), Some(signer), Some(own))
-                if token.starts_with(PREFIX) && !is_certified =>
-            {
-                let stale = || {
-                    Answer::refuse(
-                        401,
-                        "the token is too old, or of another cluster; run `allot spark conf` again",
-                    )
-                };
-                let (kind, name) = signer.verify(token, clock::now()).ok_or_else(stale)?;
-                self.door_of(peer, Identity { kind, name, ..own })
-            }
-            _ => door,
+fn peer(request: &Parts) -> Option<&Peer> {
+    request.extensions.get().map(|ConnectInfo(peer)| peer)
+}
+
+fn own_identity(process: &Process<Spark>) -> Option<Identity> {
+    process.config.credentials.material()?.identity()
+}
+
+fn door_of(process: &Process<Spark>, peer: &Peer, identity: Identity) -> Door {
+    let peer = Peer {
+        certified: Certified::Somebody(Arc::new(identity)),
+        ..peer.clone()
+    };
+    process.guard.door(Some(&peer), None)
+}
+
+/// Identifies a caller without a certificate by Spark's token, if the request has one.
+pub(super) fn authenticate(
+    process: &Process<Spark>,
+    signer: Option<&Signer>,
+    request: &Parts,
+    door: Door,
+) -> Result<Door, Failure> {
+    let token = bearer(request).filter(|token| token.starts_with(PREFIX) && !door.is_certified());
+    let (Some(token), Some(signer), Some(own), Some(peer)) =
+        (token, signer, own_identity(process), peer(request))
+    else {
+        return Ok(door);
+    };
+    let (kind, name) = signer.verify(token, runtime::now()).ok_or_else(|| {
+        let why = "the token is too old, or of another cluster; run `allot spark conf` again";
+        Failure::new(StatusCode::UNAUTHORIZED, why)
+    })?;
+    Ok(door_of(process, peer, Identity { kind, name, ..own }))
+}
+
+/// The cluster's CA certificates, in PEM.
+pub(super) fn authorities(process: &Process<Spark>) -> Option<String> {
+    let roots = process.config.credentials.material()?.roots;
+    let text = Material {
+        roots,
+        ..Material::default()
+    }
+    .to_pem();
+    Some(text[text.find("-----BEGIN")?..].trim_end().to_owned())
+}
+
+impl FromRequestParts<Arc<Process<Spark>>> for Visitor {
+    type Rejection = Answer;
+
+    async fn from_request_parts(
+        request: &mut Parts,
+        process: &Arc<Process<Spark>>,
+    ) -> Result<Self, Answer> {
+        let known = &request.extensions;
+        let (Some(door), Some(caller), Some(leader), Some(peer)) = (
+            known.get::<Door>(),
+            known.get::<Caller>(),
+            known.get::<Leader<Spark>>(),
+            peer(request),
+        ) else {
+            return Err(Answer::refuse(
+                500,
+                "the request was not authenticated; this is a bug",
+            ));
         };
-        audited.clone_from(&door);
-        let caller = caller(&door).await?;
-        // The name in the certificate, so that the token is revoked with it.
-        let token = match (signer, door.identity()) {
-            (Some(signer), Some(identity)) if is_certified => {
-                Some(signer.sign(identity.kind, &identity.name, clock::now()))
+        // Only a real certificate gets a new token, so that tokens expire and are revoked with it.
+        let presented = process.guard.of_headers(Some(peer), &request.headers);
+        let token = match (&*leader.state, presented.identity()) {
+            (Some(signer), Some(identity)) => {
+                Some(signer.sign(identity.kind, &identity.name, runtime::now()))
             }
-            (Some(_), _) => bearer.map(str::to_owned),
+            (Some(_), None) => bearer(request).map(str::to_owned),
             (None, _) => None,
         };
-        Ok(Visitor {
-            door,
-            caller,
+        Ok(Self {
+            door: door.clone(),
+            caller: caller.clone(),
             token,
+            peer: peer.clone(),
         })
-    }
-
-    fn identity(&self) -> Option<Identity> {
-        self.config.credentials.material()?.identity()
-    }
-
-    fn door_of(&self, peer: &Peer, identity: Identity) -> Door {
-        let certified = Certified::Somebody(Arc::new(identity));
-        self.guard.door(
-            Some(&Peer {
-                certified,
-                ..peer.clone()
-            }),
-            None,
-        )
-    }
-
-    /// Whether the framework itself may work in a role: the master would refuse it all roles with that one.
-    pub(super) async fn may_serve(&self, peer: &Peer, role: &Role) -> Result<(), Answer> {
-        let Some(own) = self.identity() else {
-            return Ok(());
-        };
-        let own = caller(&self.door_of(peer, own)).await?;
-        own.may(Right::Run, Object::Role(role.as_str()))
-            .map_err(|why| Answer::refuse(403, why.to_string()))
-    }
-
-    /// The cluster's authorities, in PEM.
-    pub(super) fn authorities(&self) -> Option<String> {
-        let roots = self.config.credentials.material()?.roots;
-        let text = Material {
-            roots,
-            ..Material::default()
-        }
-        .to_pem();
-        Some(text[text.find("-----BEGIN")?..].trim_end().to_owned())
     }
 }
 
@@ -125,14 +128,24 @@ impl Visitor {
             .map_err(|why| self.refusal(&why))
     }
 
+    /// Whether the framework itself may work in a role. If not, the master would reject all its roles.
+    pub(super) async fn check_framework(
+        &self,
+        process: &Process<Spark>,
+        role: &Role,
+    ) -> Result<(), Answer> {
+        let Some(own) = own_identity(process) else {
+            return Ok(());
+        };
+        let own = door_of(process, &self.peer, own)
+            .caller()
+            .await
+            .map_err(Failure::from)?;
+        own.may(Right::Run, Object::Role(role.as_str()))
+            .map_err(|why| Answer::refuse(403, why.to_string()))
+    }
+
     fn refusal(&self, why: &Denied) -> Answer {
-        Answer::refuse(
-            if self.caller.name().is_some() {
-                403
-            } else {
-                401
-            },
-            why.to_string(),
-        )
+        Failure::denied(&self.caller, why).into()
     }
 }

@@ -15,7 +15,11 @@ const NAMED_MAX = 40;
 const LISTS = { agent: "agents", app: "apps", task: "tasks", cluster: "jobs", framework: "sharing", spark: "spark" };
 
 /** @type {(concern: Concern) => View} */
-function what({ kind, id, name, extent, more, state }) {
+function what({ kind, framework, id, name, extent, more, state }) {
+  // Work without a screen of its own leads to its framework.
+  if (framework && !Object.hasOwn(LISTS, kind)) {
+    return [link("framework", { id: framework }, name), more > 0 && ` and ${number(more)} more`, quiet(extent)];
+  }
   const others = { state: kind === "cluster" && state === "waiting" ? "idle" : state };
   return [
     link(kind, { id }, name),
@@ -36,7 +40,7 @@ async function attention({ now, agents, answering, tasks }) {
     total > 0 &&
       panel(
         "",
-        table(rows, (one) => `${one.state} ${one.kind} ${one.id}`, [
+        table(rows, (one) => `${one.state} ${one.framework} ${one.kind} ${one.id}`, [
           ["State", "short", (one) => state(one.state)],
           ["What", "part", what],
           [

@@ -6,10 +6,11 @@ mod driver;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use allotment_framework_sdk::runtime::{Framework, Input, InputOf, Start};
 use allotment_framework_sdk::{Event, Task, TaskState};
 use allotment_master::core::registry::Registry;
 use allotment_proto::allot::{StoreCommitRequest, StoreOperation};
-use allotment_spark::core::{Answer, Core, Effect, Input, Record, Request, RequestId, request};
+use allotment_spark::core::{Answer, Core, Effect, Record, Request, RequestId, request};
 use allotment_types::{Effects, FrameworkId, Role, Timestamp};
 use fastrand::Rng;
 use serde_json::{Value, json};
@@ -131,7 +132,7 @@ impl Spark {
             let is_there = self.drivers.contains_key(driver);
             if !is_there {
                 self.queued
-                    .append(self.core.step(now, Input::Unwatched(*id)));
+                    .append(Framework::step(&mut self.core, now, Input::Closed(*id)));
             }
             is_there
         });
@@ -171,8 +172,9 @@ impl Spark {
             .collect())
     }
 
-    fn step(&mut self, now: Timestamp, input: Input) {
-        self.queued.append(self.core.step(now, input));
+    fn step(&mut self, now: Timestamp, input: InputOf<Core>) {
+        self.queued
+            .append(Framework::step(&mut self.core, now, input));
     }
 
     /// Hands the drivers' requests in, and writes or performs what follows.
@@ -273,7 +275,8 @@ impl Spark {
     ) -> Result<Option<FrameworkId>, String> {
         let entries = registry.store.get(NAME).into_iter().flatten();
         let entries = entries.map(|(key, entry)| (key.to_string(), entry.value.to_vec()));
-        self.core = Core::load(self.role.clone(), self.rng.u64(..), now, entries)
+        let (role, seed) = (self.role.clone(), self.rng.u64(..));
+        self.core = Framework::load((), Start { role, seed, now }, entries.collect())
             .map_err(|error| error.to_string())?;
         (self.queued, self.writing, self.die_at) = (Effects::none(), None, None);
         self.outbox.extend(

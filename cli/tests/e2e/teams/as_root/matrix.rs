@@ -94,8 +94,14 @@ fn every_route_and_rpc_has_a_row() {
         ("master", "page/src"),
         ("agent", "agent/src"),
         ("batch", "frameworks/batch/src"),
+        ("batch", "framework-sdk/src/runtime"),
+        ("services", "frameworks/services/src/edge"),
+        ("services", "framework-sdk/src/runtime"),
+        ("spark", "frameworks/spark/src"),
+        ("spark", "framework-sdk/src/runtime"),
     ] {
         let (text, routes) = (source(directory.as_ref()), routes(component));
+        let text = text.replace(".local(", ".route(");
         assert!(text.contains(".route("));
         for call in text.split(".route(").skip(1) {
             // A path in a variable has its rows under the literals that are checked below.
@@ -129,9 +135,7 @@ fn every_route_and_rpc_has_a_row() {
     for (component, file) in [
         ("services", "frameworks/services/src/core/request.rs"),
         ("services", "frameworks/services/src/core/request"),
-        ("services", "frameworks/services/src/edge/http.rs"),
         ("spark", "frameworks/spark/src/core/request.rs"),
-        ("spark", "frameworks/spark/src/edge/http.rs"),
         ("agent", "agent/src/edge/guard.rs"),
     ] {
         let known: String = routes(component)

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_framework_sdk::security::Pool;
+use crate::security::Pool;
 use http::{HeaderName, HeaderValue, Request, Uri};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::spans::{Trace, attribute};
+use super::spans::{Trace, attribute};
 
 /// The defaults of OpenTelemetry's own exporters.
 const QUEUE_MAX: usize = 2048;
@@ -64,7 +64,7 @@ fn tls() -> Result<rustls::ClientConfig, rustls::Error> {
 }
 
 /// Where to put traces; `None`: the environment asks for none.
-pub(crate) fn start(
+pub(super) fn start(
     service: &str,
     kind: &'static str,
 ) -> Result<Option<mpsc::Sender<Trace>>, String> {

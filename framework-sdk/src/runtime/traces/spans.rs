@@ -8,25 +8,25 @@ const STATUS_ERROR: u8 = 2;
 
 /// The way of one submission to its first task.
 #[derive(Debug, Default)]
-pub(crate) struct Trace {
-    pub(crate) subject: String,
-    pub(crate) received: Timestamp,
-    pub(crate) stored: Timestamp,
-    pub(crate) launched: Timestamp,
-    pub(crate) ended: Timestamp,
-    pub(crate) agent: String,
-    pub(crate) task: String,
+pub(super) struct Trace {
+    pub(super) subject: String,
+    pub(super) received: Timestamp,
+    pub(super) stored: Timestamp,
+    pub(super) launched: Timestamp,
+    pub(super) ended: Timestamp,
+    pub(super) agent: String,
+    pub(super) task: String,
     /// Why the task never ran.
-    pub(crate) failure: Option<String>,
+    pub(super) failure: Option<String>,
 }
 
-pub(crate) fn attribute(key: &str, value: &str) -> Value {
+pub(super) fn attribute(key: &str, value: &str) -> Value {
     json!({ "key": key, "value": { "stringValue": value } })
 }
 
 impl Trace {
     /// The whole, and its three parts. `id` is random.
-    pub(crate) fn spans(&self, kind: &str, id: u128) -> [Value; 4] {
+    pub(super) fn spans(&self, kind: &str, id: u128) -> [Value; 4] {
         let span_id = |number: u8| format!("{:015x}{number}", id >> 68);
         let span =
             |number, name: &str, from: Timestamp, to: Timestamp, failure: &Option<String>| {

@@ -1,0 +1,201 @@
+//! The table of shipped frameworks. It drives their subcommands, `allot local` and `allot setup`.
+//!
+//! To ship another one, add its crate to both `Cargo.toml` files and a row to [`SHIPPED`].
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use allotment_framework_sdk::runtime::{Descriptor, Launch, Running, StartError};
+use clap::error::ErrorKind;
+use clap::{Arg, ArgMatches, Command, FromArgMatches};
+use futures_util::future::{BoxFuture, LocalBoxFuture};
+
+use crate::cluster::Settings;
+use crate::context::Context;
+use crate::roles::framework::Flags;
+use crate::roles::{self, batch, services, spark};
+
+/// In the order in which `allot local` starts them.
+pub(crate) static SHIPPED: [Shipped; 3] = [
+    Shipped {
+        descriptor: &allotment_services::DESCRIPTOR,
+        command: Some(services::COMMAND),
+        start_local: Some(services::start_local),
+    },
+    Shipped {
+        descriptor: &allotment_batch::DESCRIPTOR,
+        command: Some(batch::COMMAND),
+        start_local: Some(batch::start_local),
+    },
+    Shipped {
+        descriptor: &allotment_spark::DESCRIPTOR,
+        command: Some(spark::COMMAND),
+        start_local: None,
+    },
+];
+
+/// A framework that is starting.
+pub(crate) type Starting = BoxFuture<'static, Result<Running, StartError>>;
+type Run =
+    for<'a> fn(&'a Context, Flags, &'a ArgMatches) -> LocalBoxFuture<'a, anyhow::Result<ExitCode>>;
+
+/// One row. Only the descriptor is required.
+#[derive(Debug)]
+pub(crate) struct Shipped {
+    pub(crate) descriptor: &'static Descriptor,
+    /// Flags and subcommands beyond the common [`Flags`].
+    command: Option<Extension>,
+    /// Replaces the descriptor's `start` in `allot local`, to apply that command's own flags.
+    pub(crate) start_local: Option<fn(Launch, &Settings) -> Starting>,
+}
+
+/// A framework's own part of its subcommand.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Extension {
+    pub(crate) augment: fn(Command) -> Command,
+    pub(crate) run: Run,
+}
+
+/// The names of all shipped frameworks.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    SHIPPED.iter().map(|shipped| shipped.descriptor.name)
+}
+
+fn find(name: &str) -> Option<&'static Shipped> {
+    SHIPPED
+        .iter()
+        .find(|shipped| shipped.descriptor.name == name)
+}
+
+impl Shipped {
+    fn command(&self) -> Command {
+        let Descriptor { name, about, .. } = self.descriptor;
+        let mut command = Flags::command(self.descriptor, Command::new(name));
+        if let Some(extension) = self.command {
+            command = (extension.augment)(command);
+        }
+        command
+            .about(about.lines().next().unwrap_or(about))
+            .long_about(about)
+    }
+}
+
+/// `allot NAME ...` for a shipped framework.
+#[derive(Debug)]
+pub(crate) struct Invocation {
+    shipped: &'static Shipped,
+    matches: ArgMatches,
+}
+
+impl Invocation {
+    /// Whether it runs the framework, and not one of its subcommands.
+    pub(crate) fn serves(&self) -> bool {
+        self.matches.subcommand().is_none()
+    }
+
+    pub(crate) async fn run(self, ctx: &Context) -> anyhow::Result<ExitCode> {
+        let flags = Flags::from_arg_matches(&self.matches)?;
+        if let Some(extension) = self.shipped.command {
+            return (extension.run)(ctx, flags, &self.matches).await;
+        }
+        let descriptor = self.shipped.descriptor;
+        let directory = roles::state_folder(descriptor.name)?;
+        let (launch, common) = flags.launch(ctx, descriptor, directory).await?;
+        roles::serve(&common, launch, async |launch| {
+            (descriptor.start)(launch).await.map(roles::Role::Framework)
+        })
+        .await
+    }
+}
+
+impl FromArgMatches for Invocation {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let chosen = matches.subcommand().and_then(|(name, matches)| {
+            let (shipped, matches) = (find(name)?, matches.clone());
+            Some(Self { shipped, matches })
+        });
+        chosen.ok_or_else(|| clap::Error::new(ErrorKind::InvalidSubcommand))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl clap::Subcommand for Invocation {
+    fn augment_subcommands(root: Command) -> Command {
+        root.subcommands(SHIPPED.iter().map(Shipped::command))
+    }
+
+    fn augment_subcommands_for_update(root: Command) -> Command {
+        Self::augment_subcommands(root)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        find(name).is_some()
+    }
+}
+
+/// The flags `--NAME-port` of `allot local`.
+#[derive(Debug)]
+pub(crate) struct Ports(BTreeMap<&'static str, u16>);
+
+/// clap needs names that live as long as the program.
+static PORT_FLAGS: std::sync::LazyLock<Vec<String>> =
+    std::sync::LazyLock::new(|| names().map(|name| format!("{name}-port")).collect());
+
+impl Ports {
+    /// The ports that a framework tries in order, in a cluster whose master has `master_port`.
+    pub(crate) fn of(&self, descriptor: &Descriptor, master_port: u16) -> Vec<u16> {
+        match (self.0.get(descriptor.name), master_port) {
+            (Some(port), _) => vec![*port],
+            (None, 1..) if descriptor.is_port_fixed => vec![descriptor.port],
+            (None, 5050) => vec![descriptor.port, 0],
+            (None, _) => vec![0],
+        }
+    }
+}
+
+impl FromArgMatches for Ports {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let flags = names().zip(PORT_FLAGS.iter());
+        let given = flags.filter_map(|(name, flag)| Some((name, *matches.get_one::<u16>(flag)?)));
+        Ok(Self(given.collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.0.extend(Self::from_arg_matches(matches)?.0);
+        Ok(())
+    }
+}
+
+impl clap::Args for Ports {
+    fn augment_args(command: Command) -> Command {
+        command.args(
+            SHIPPED
+                .iter()
+                .zip(PORT_FLAGS.iter())
+                .map(|(shipped, flag)| {
+                    let Descriptor { name, port, .. } = shipped.descriptor;
+                    let default = match shipped.descriptor.is_port_fixed {
+                        true => format!("{port}, or 0 with --port 0"),
+                        false => {
+                            format!("{port} if it is free and the master uses 5050, otherwise 0")
+                        }
+                    };
+                    Arg::new(flag.as_str())
+                        .long(flag.as_str())
+                        .value_name("PORT")
+                        .value_parser(clap::value_parser!(u16))
+                        .help(format!(
+                            "Serve the {name} framework on this port [default: {default}]"
+                        ))
+                }),
+        )
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}

@@ -1,0 +1,91 @@
+//! The flags that every framework process takes.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use allotment_framework_sdk::runtime::{Descriptor, Launch};
+use allotment_types::Role;
+use clap::{Args as _, Command};
+
+use super::{Common, by_name, duration, user};
+use crate::context::{Context, base_url};
+use crate::credentials::{Joining, hosts, note_clear};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Flags {
+    #[arg(long)]
+    port: Option<u16>,
+    /// Listen on this address; 0.0.0.0 listens on all interfaces
+    #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS")]
+    ip: IpAddr,
+    #[arg(long)]
+    role: Option<Role>,
+    /// Run tasks as this Unix user if they set none [default: you]
+    #[arg(long)]
+    pub(super) user: Option<String>,
+    /// Advertise this URL to clients, standbys and agents [default: the listen address, or the host
+    /// name when listening on all interfaces]
+    #[arg(long, value_name = "URL")]
+    advertise: Option<String>,
+    /// Fail over to a standby after the leader is silent for this long
+    #[arg(long, value_parser = duration, default_value = "10s", value_name = "DURATION")]
+    leader_lease: Duration,
+    #[command(flatten)]
+    joining: Joining,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// The role, and the role for a new installation, given the flag that sets it.
+pub(crate) fn roles(descriptor: &Descriptor, given: Option<Role>) -> (Role, Option<Role>) {
+    let if_new = descriptor.name.parse().ok().filter(|_| given.is_none());
+    (given.unwrap_or_else(Role::star), if_new)
+}
+
+impl Flags {
+    /// Adds the flags to `command`, with the framework's defaults in their help.
+    pub(crate) fn command(descriptor: &Descriptor, command: Command) -> Command {
+        let Descriptor { name, port, .. } = descriptor;
+        Self::augment_args(command).mut_args(|arg| match arg.get_id().as_str() {
+            "port" => arg.help(format!(
+                "Listen on this port; 0 picks a free one [default: {port}]"
+            )),
+            "role" => arg.help(format!(
+                "Use this role for work that sets none [default: {name}; `*` if the framework \
+                 already ran in `*`]"
+            )),
+            _ => arg,
+        })
+    }
+
+    /// Joins the cluster, with the credentials in `data_dir` unless a flag names others.
+    pub(crate) async fn launch(
+        self,
+        ctx: &Context,
+        descriptor: &Descriptor,
+        data_dir: PathBuf,
+    ) -> anyhow::Result<(Launch, Common)> {
+        let port = self.port.unwrap_or(descriptor.port);
+        let advertised_url = self.advertise.as_deref().map(base_url);
+        let advertised_url = advertised_url.or_else(|| by_name(self.ip, port));
+        let hosts = hosts(&[advertised_url.as_deref()], self.ip);
+        let joined = self.joining.join(ctx, &data_dir, hosts).await?;
+        joined.credentials.clone().use_for_process();
+        note_clear("framework", self.ip, port, &joined.credentials);
+        let (role, role_if_new) = roles(descriptor, self.role);
+        let launch = Launch {
+            masters: joined.masters,
+            listen: (self.ip, port).into(),
+            advertised_url,
+            credentials: joined.credentials,
+            role,
+            role_if_new,
+            user: self.user.unwrap_or_else(user),
+            leader_lease: self.leader_lease,
+            data_dir,
+            is_local: false,
+        };
+        Ok((launch, self.common))
+    }
+}

@@ -1,0 +1,124 @@
+//! Asks registered frameworks about their work, through `GET /v1/why`.
+
+use std::time::Duration;
+
+use allotment_framework_sdk::runtime::{Explanation, Report};
+use allotment_proto::allot::ListFrameworksRequest;
+use futures_util::{StreamExt as _, stream};
+use hyper::Method;
+
+use crate::context::{Context, base_url};
+use crate::http;
+use crate::output::{self, Format};
+use crate::rpc::Peer;
+
+/// How long a framework that was not named may take.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// How many frameworks are asked at a time.
+const PARALLEL: usize = 32;
+/// How many units of work `allot why framework NAME` lists.
+const LISTED_MAX: usize = 10;
+
+/// A framework with a URL.
+pub(super) struct Serving {
+    pub(super) id: String,
+    pub(super) name: String,
+    url: String,
+    is_connected: bool,
+}
+
+/// All frameworks with a URL, the connected ones first.
+pub(super) async fn list(ctx: &Context) -> anyhow::Result<Vec<Serving>> {
+    let listed = ctx
+        .operator()
+        .await?
+        .list_frameworks(ListFrameworksRequest {})
+        .await;
+    let views = listed
+        .map_err(|status| ctx.refused(&status))?
+        .into_inner()
+        .frameworks;
+    let serving = views.into_iter().filter_map(|view| {
+        Some(Serving {
+            url: base_url(view.webui_url.as_deref()?),
+            is_connected: view.state == "connected",
+            id: view.id,
+            name: view.name,
+        })
+    });
+    let mut serving: Vec<Serving> = serving.collect();
+    serving.sort_by_key(|framework| !framework.is_connected);
+    Ok(serving)
+}
+
+impl Serving {
+    /// Explains `subject`, or everything that waits or fails.
+    pub(super) async fn explain(&self, subject: Option<&str>) -> anyhow::Result<Vec<Explanation>> {
+        let query = subject.map(|subject| format!("?subject={}", allotment_page::escaped(subject)));
+        let url = format!("{}/v1/why{}", self.url, query.unwrap_or_default());
+        let reply = http::request(Peer::Framework, Method::GET, &url, None).await?;
+        Ok(reply.ok()?.json::<Report>()?.items)
+    }
+
+    /// The same, with nothing for a framework that is away or has no `/v1/why`.
+    async fn try_explain(&self, subject: Option<&str>) -> Vec<Explanation> {
+        if !self.is_connected {
+            return Vec::new();
+        }
+        let explained = tokio::time::timeout(TIMEOUT, self.explain(subject)).await;
+        explained.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
+    /// One line for each unit of work that waits or fails.
+    pub(super) async fn troubles(&self) -> Vec<String> {
+        let items = self.try_explain(None).await;
+        let line = |item: &Explanation| format!("{}: {}", title(item), item.headline);
+        let mut lines: Vec<String> = items.iter().take(LISTED_MAX).map(line).collect();
+        if items.len() > LISTED_MAX {
+            lines.push(format!(
+                "{} more wait or fail; see `allot top`",
+                items.len() - LISTED_MAX
+            ));
+        }
+        lines
+    }
+}
+
+/// What any framework knows by this name.
+pub(super) async fn search(all: &[Serving], subject: &str) -> Vec<Explanation> {
+    let requests = stream::iter(all).map(|framework| framework.try_explain(Some(subject)));
+    requests.buffered(PARALLEL).concat().await
+}
+
+fn title(item: &Explanation) -> String {
+    match item.title.as_str() {
+        "" => format!("{} {} is {}", item.kind, item.id, item.state),
+        title => title.to_owned(),
+    }
+}
+
+/// Prints explanations. As JSON or YAML, one is an object and several are a list.
+pub(super) fn tell_all(format: Format, items: &[Explanation]) -> anyhow::Result<()> {
+    if format != Format::Table {
+        let value = |item: &Explanation| {
+            item.details
+                .clone()
+                .unwrap_or_else(|| serde_json::json!(item))
+        };
+        return match items {
+            [only] => output::one(format, &value(only), &[]),
+            _ => output::one(format, &items.iter().map(value).collect::<Vec<_>>(), &[]),
+        };
+    }
+    items.iter().try_for_each(|item| {
+        let brief = [&item.headline, &item.next]
+            .into_iter()
+            .filter(|line| !line.is_empty());
+        let lines = match item.lines.as_slice() {
+            [] => brief.cloned().collect(),
+            lines => lines.to_vec(),
+        };
+        let title = output::Cell::from(title(item)).painted(false);
+        super::tell(format, &title, item, &lines)
+    })
+}

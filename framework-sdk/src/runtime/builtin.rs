@@ -1,0 +1,67 @@
+//! The routes that every framework has.
+
+use std::sync::Arc;
+
+use axum::extract::{self, State};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use axum::{Extension, Json};
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::explanation::{Query, Report};
+use super::metrics::Metrics;
+use super::process::{Leader, Process, Status};
+use super::routes::{Access, Routes};
+use super::service::Service;
+use crate::security::Caller;
+
+/// Adds `/health` and `/v1/why`, and `/metrics` unless the framework has its own.
+pub(super) fn add<S: Service>(mut routes: Routes<S>) -> Routes<S> {
+    if !routes.has("/metrics") {
+        let rule = (Access::PerObject, S::METRICS, None);
+        routes = routes.add("/metrics", rule, get(metrics::<S>));
+    }
+    routes
+        .local("/health", Access::Public, get(health::<S>))
+        .route("/v1/why", S::WHY, get(why::<S>))
+}
+
+/// A process that waits is healthy: it will serve once there is a master.
+async fn health<S: Service>(State(process): State<Arc<Process<S>>>) -> Response {
+    let status = process.status().borrow().clone();
+    let body = match status {
+        Status::Leading => json!({ "healthy": true }),
+        Status::Standby(leader) => json!({ "healthy": true, "leader": leader }),
+        Status::Waiting(reason) => json!({ "healthy": true, "waiting": reason }),
+        Status::Stopped(reason) => {
+            let body = json!({ "healthy": false, "message": reason });
+            return (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response();
+        }
+    };
+    Json(body).into_response()
+}
+
+async fn metrics<S: Service>(State(process): State<Arc<Process<S>>>) -> Metrics {
+    process.metrics().await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Why {
+    subject: Option<String>,
+}
+
+async fn why<S: Service>(
+    State(process): State<Arc<Process<S>>>,
+    leader: Leader<S>,
+    caller: Option<Extension<Caller>>,
+    extract::Query(Why { subject }): extract::Query<Why>,
+) -> Response {
+    let caller = caller.map_or_else(|| Caller::anonymous(Vec::new()), |Extension(caller)| caller);
+    match S::explain(&process, &leader, Query { subject, caller }).await {
+        Ok(items) => Json(Report { items }).into_response(),
+        Err(failure) => S::render(failure),
+    }
+}

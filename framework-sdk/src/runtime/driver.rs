@@ -1,0 +1,442 @@
+//! The loop that owns the core: inputs in, one commit for many steps, effects in order.
+//!
+//! Further inputs are stepped while a commit is in flight. Their records and effects wait for the
+//! next commit, so no effect precedes the records that it depends on, and none overtakes another.
+
+mod context;
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_types::{AgentId, FrameworkId, Timestamp};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use tracing::{debug, info, warn};
+
+pub use self::context::Context;
+use super::framework::{Framework, Input, InputOf};
+use super::handle::{MESSAGES_MAX, Message, Release};
+use super::process::{Leader, Process, Status};
+use super::service::Service;
+use super::storage::{Storage, StorageError};
+use crate::clock::wall_clock;
+use crate::{Ending, Event, Scheduler};
+
+/// How long a clean stop waits for the last commits.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
+/// With more effects and calls waiting, requests are left in their connections.
+const BACKLOG_MAX: usize = 100_000;
+
+/// Why a term ended or did not start.
+#[derive(Debug)]
+pub(super) enum End {
+    Stopped,
+    /// Another process leads, or may.
+    Lost(String),
+    /// Another process holds the storage's lock.
+    Locked(String),
+    /// An operator asked for another leader, and waits for the response.
+    Abdicated(oneshot::Sender<()>),
+}
+
+/// What waits for a commit.
+enum Deferred<F: Framework> {
+    Effect(F::Effect),
+    Release(Release),
+}
+
+type Written<S> = (<S as Service>::Storage, Result<(), StorageError>);
+
+/// A commit in flight, and what follows it.
+struct Commit<S: Service> {
+    write: BoxFuture<'static, Written<S>>,
+    then: Vec<Deferred<S::Framework>>,
+}
+
+pub(super) struct Driver<S: Service> {
+    process: Arc<Process<S>>,
+    context: Context<S>,
+    edge: S::Edge,
+    /// Published when requests can be served.
+    leader: Option<Leader<S>>,
+    is_subscribed: bool,
+    suspects: Arc<BTreeSet<AgentId>>,
+    messages: mpsc::Receiver<Message<S::Framework>>,
+    /// `None` while `commit` has it.
+    storage: Option<S::Storage>,
+    commit: Option<Commit<S>>,
+    maintain_at: Option<Timestamp>,
+    /// Stepped and not yet committed.
+    records: Vec<Vec<<S::Framework as Framework>::Record>>,
+    deferred: Vec<Deferred<S::Framework>>,
+}
+
+fn subscribe<S: Service>(
+    process: &Process<S>,
+    framework_id: Option<FrameworkId>,
+) -> anyhow::Result<Scheduler> {
+    let mut config = crate::Config {
+        framework_id,
+        webui_url: Some(process.url.clone()),
+        ..process.config.subscription.clone()
+    };
+    if let Some(own) = config.roles.first_mut() {
+        own.clone_from(process.role());
+    }
+    // Only in the cluster that has its state.
+    Ok(Scheduler::within(process.store.cluster(), config)?)
+}
+
+impl<S: Service> Driver<S> {
+    pub(super) fn new(
+        process: Arc<Process<S>>,
+        (core, storage, edge): (S::Framework, S::Storage, S::Edge),
+        (leader, messages): (Leader<S>, mpsc::Receiver<Message<S::Framework>>),
+        tasks: JoinSet<()>,
+    ) -> anyhow::Result<Self> {
+        let scheduler = subscribe(&process, core.id().cloned())?;
+        Ok(Self {
+            context: Context::new(core, scheduler, leader.handle.clone(), tasks),
+            process,
+            edge,
+            leader: Some(leader),
+            is_subscribed: false,
+            suspects: Arc::default(),
+            messages,
+            maintain_at: storage
+                .maintenance_delay()
+                .map(|delay| wall_clock() + delay),
+            storage: Some(storage),
+            commit: None,
+            records: Vec::new(),
+            deferred: Vec::new(),
+        })
+    }
+
+    /// Runs until it is interrupted or replaced.
+    ///
+    /// # Errors
+    /// Why no process of this framework can continue.
+    pub(super) async fn run(
+        mut self,
+        interrupted: Pin<&mut (impl Future<Output = End> + Send)>,
+    ) -> anyhow::Result<End> {
+        if S::Storage::IS_LOCKED {
+            self.start_serving();
+        }
+        let end = match self.serve(interrupted).await {
+            Ok(end) => Ok(end),
+            Err(StorageError::Taken(reason)) => Ok(End::Lost(reason)),
+            Err(StorageError::Fatal(error)) => Err(error),
+        };
+        let (reason, may_write) = match &end {
+            Ok(End::Lost(reason)) => (reason.as_str(), S::Storage::IS_LOCKED),
+            Ok(_) => ("this process gave up leadership", true),
+            Err(_) => ("this process is failing", false),
+        };
+        self.process.set_status(Status::Waiting(reason.to_owned()));
+        self.messages.close();
+        if may_write {
+            match tokio::time::timeout(FINISH_TIMEOUT, self.finish()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => warn!(%error, "the last commit failed"),
+                Err(_) => warn!("the last commit timed out; its requests get no response"),
+            }
+        }
+        self.context.scheduler.stop().await;
+        end
+    }
+
+    async fn serve(
+        &mut self,
+        mut interrupted: Pin<&mut (impl Future<Output = End> + Send)>,
+    ) -> Result<End, StorageError> {
+        let (mut events, mut messages) = (Vec::new(), Vec::new());
+        loop {
+            let deadline = self.context.core.next_deadline();
+            let maintain_at = self.maintain_at.filter(|_| self.commit.is_none());
+            let wake_at = deadline.into_iter().chain(maintain_at).min();
+            let has_room = self.deferred.len() + self.context.unsent.len() < BACKLOG_MAX;
+            let calls = self.context.scheduler.handle();
+            let mut written = None;
+            tokio::select! {
+                biased;
+                end = &mut interrupted => return Ok(end),
+                done = completion(&mut self.commit) => written = Some(done),
+                n = self.context.scheduler.next_batch(&mut events) => if n == 0 {
+                    let error = anyhow::anyhow!("the master ended the subscription; see its log");
+                    return Err(error.into());
+                },
+                _ = self.messages.recv_many(&mut messages, MESSAGES_MAX), if has_room => {}
+                Ok(()) = calls.room(), if !self.context.unsent.is_empty() => {}
+                () = std::future::ready(()), if !self.context.inputs.is_empty() => {}
+                () = sleep_until(wake_at) => {}
+            }
+            drop(calls);
+            self.context.send_calls();
+            if let Some(written) = written {
+                self.on_committed(written).await?;
+            }
+            // Whatever else has arrived shares the commit.
+            if events.is_empty() {
+                let _any = self
+                    .context
+                    .scheduler
+                    .next_batch(&mut events)
+                    .now_or_never();
+            }
+            if messages.is_empty() && has_room {
+                let _any = self
+                    .messages
+                    .recv_many(&mut messages, MESSAGES_MAX)
+                    .now_or_never();
+            }
+            let now = wall_clock();
+            for event in events.drain(..) {
+                self.on_event(now, event)?;
+            }
+            let suspects = self.context.scheduler.suspect_agents();
+            if !Arc::ptr_eq(&suspects, &self.suspects) {
+                self.suspects = Arc::clone(&suspects);
+                self.push(Input::Suspects(suspects));
+            }
+            let mut abdication = None;
+            for message in messages.drain(..) {
+                abdication = self.on_message(now, message).or(abdication);
+            }
+            if deadline.is_some_and(|at| at <= now) {
+                self.context.close_abandoned_streams();
+                self.context.inputs.push(Input::Tick);
+            }
+            self.step(now);
+            if let Some(asked) = abdication {
+                return Ok(End::Abdicated(asked));
+            }
+            self.persist().await;
+        }
+    }
+
+    fn start_serving(&mut self) {
+        if let Some(leader) = self.leader.take() {
+            self.process.start_serving(leader);
+        }
+    }
+
+    fn on_event(&mut self, now: Timestamp, event: Event) -> Result<(), StorageError> {
+        log(&event);
+        match (&event, event.ending()) {
+            (Event::Error(_), Some(Ending::FailedOver)) => {
+                let reason = "another process subscribed as this framework";
+                return Err(StorageError::Taken(reason.to_owned()));
+            }
+            // A removal while subscribed is an operator's decision, and stops the process.
+            (Event::Error(reason), Some(Ending::Removed)) if !self.is_subscribed => {
+                warn!(
+                    reason,
+                    "the framework was removed; subscribing as a new one"
+                );
+                self.push(Input::Removed(reason.clone()));
+                self.context.unsent.clear();
+                self.context.scheduler = subscribe(&self.process, None)?;
+                return Ok(());
+            }
+            (Event::Error(reason), _) => {
+                let error = anyhow::anyhow!(
+                    "the master ended the subscription of this framework: {reason}"
+                );
+                return Err(error.into());
+            }
+            (Event::Subscribed { .. }, _) => {
+                self.is_subscribed = true;
+                self.start_serving();
+            }
+            (Event::Disconnected { reason }, _) => {
+                self.is_subscribed = false;
+                if self.leader.is_some() {
+                    self.process.set_blocked(reason);
+                }
+            }
+            (Event::Update(update), _) => self.context.traces.on_update(now, update),
+            _ => {}
+        }
+        if matches!(event, Event::Subscribed { .. } | Event::Offers(_)) {
+            self.push(Input::Plan(self.context.scheduler.plan()));
+        }
+        self.push(Input::Event(event));
+        Ok(())
+    }
+
+    /// Returns the reply to an abdication, if the message is one.
+    fn on_message(
+        &mut self,
+        now: Timestamp,
+        message: Message<S::Framework>,
+    ) -> Option<oneshot::Sender<()>> {
+        match message {
+            Message::Request {
+                request,
+                reply,
+                stream,
+            } => {
+                let id = self.context.expect_response(now, reply, stream);
+                self.push(Input::Request(id, request));
+            }
+            Message::Notices(notices) => notices.into_iter().for_each(|it| self.context.notify(it)),
+            Message::Read(read) => {
+                self.step(now);
+                let release = read(&mut self.context.core);
+                self.deferred.extend(release.map(Deferred::Release));
+            }
+            Message::Abdicate(asked) => return Some(asked),
+        }
+        None
+    }
+
+    fn push(&mut self, input: InputOf<S::Framework>) {
+        let notices = S::annotate(&input, &self.context.scheduler);
+        let inputs = &mut self.context.inputs;
+        inputs.extend(notices.into_iter().map(Input::Notice));
+        inputs.push(input);
+    }
+
+    fn step(&mut self, now: Timestamp) {
+        let inputs = std::mem::take(&mut self.context.inputs);
+        if inputs.is_empty() {
+            return;
+        }
+        for effects in self.context.core.step_all(now, inputs) {
+            if !effects.persist.is_empty() {
+                self.records.push(effects.persist);
+            }
+            self.deferred
+                .extend(effects.then.into_iter().map(Deferred::Effect));
+        }
+    }
+
+    /// Starts the next commit, or performs the effects if there is nothing to write.
+    async fn persist(&mut self) {
+        let is_due = self.maintain_at.is_some_and(|at| at <= wall_clock());
+        let Some(mut storage) = self.storage.take() else {
+            return;
+        };
+        let mut then = std::mem::take(&mut self.deferred);
+        let groups = std::mem::take(&mut self.records);
+        if groups.is_empty() {
+            self.perform(std::mem::take(&mut then)).await;
+            if !is_due {
+                self.storage = Some(storage);
+                return;
+            }
+        } else {
+            let counters = &self.process.counters;
+            counters.commits.inc();
+            counters
+                .records
+                .inc_by(groups.iter().map(Vec::len).sum::<usize>() as u64);
+        }
+        if is_due {
+            self.maintain_at = None;
+        }
+        let write = Box::pin(async move {
+            let mut result = Ok(());
+            if is_due {
+                result = storage.maintain().await;
+            }
+            if result.is_ok() && !groups.is_empty() {
+                result = storage.commit(S::Framework::group(groups)).await;
+            }
+            (storage, result)
+        });
+        self.commit = Some(Commit { write, then });
+    }
+
+    async fn on_committed(&mut self, (storage, result): Written<S>) -> Result<(), StorageError> {
+        let commit = self.commit.take();
+        result?;
+        if self.maintain_at.is_none() {
+            self.maintain_at = storage
+                .maintenance_delay()
+                .map(|delay| wall_clock() + delay);
+        }
+        self.storage = Some(storage);
+        self.perform(commit.map(|commit| commit.then).unwrap_or_default())
+            .await;
+        Ok(())
+    }
+
+    async fn perform(&mut self, deferred: Vec<Deferred<S::Framework>>) {
+        if deferred.is_empty() {
+            return;
+        }
+        let service = &self.process.service;
+        for next in deferred {
+            match next {
+                Deferred::Effect(effect) => {
+                    service
+                        .perform(&mut self.edge, effect, &mut self.context)
+                        .await;
+                }
+                Deferred::Release(release) => release(),
+            }
+        }
+        service.flush(&mut self.edge);
+    }
+
+    /// Commits what was stepped, so that its requests are answered and its calls are sent.
+    async fn finish(&mut self) -> Result<(), StorageError> {
+        self.persist().await;
+        while self.commit.is_some() {
+            let written = completion(&mut self.commit).await;
+            self.on_committed(written).await?;
+            self.persist().await;
+        }
+        let calls = self.context.scheduler.handle();
+        while !self.context.unsent.is_empty() && calls.room().await.is_ok() {
+            self.context.send_calls();
+        }
+        Ok(())
+    }
+}
+
+/// The result of the commit in flight. Never returns if there is none.
+async fn completion<S: Service>(commit: &mut Option<Commit<S>>) -> Written<S> {
+    match commit {
+        Some(commit) => commit.write.as_mut().await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn sleep_until(deadline: Option<Timestamp>) {
+    match deadline {
+        // At least a millisecond, so that a deadline that stays due cannot spin the loop.
+        Some(at) => tokio::time::sleep(at.since(wall_clock()).max(Duration::from_millis(1))).await,
+        None => std::future::pending().await,
+    }
+}
+
+fn log(event: &Event) {
+    match event {
+        Event::Subscribed { framework } => info!(%framework, "subscribed with the master"),
+        Event::Disconnected { reason } => warn!(reason, "disconnected from the master"),
+        Event::Rejected { call, message } => {
+            warn!(call, reason = message, "the master rejected a call")
+        }
+        Event::AgentLost(agent) => warn!(%agent, "an agent is lost"),
+        Event::InverseOffers(asked) => info!(n_agents = asked.len(), "maintenance is planned"),
+        Event::Offers(offers) => debug!(n_offers = offers.len(), "offers"),
+        Event::Update(update) => debug!(
+            task = %update.task,
+            state = update.state.as_str_name(),
+            reason = update.message.as_deref().unwrap_or_default(),
+            "status update"
+        ),
+        Event::Rescinded(_)
+        | Event::InverseRescinded(_)
+        | Event::Executor { .. }
+        | Event::Error(_) => {}
+    }
+}

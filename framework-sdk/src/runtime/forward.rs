@@ -1,0 +1,184 @@
+//! Forwards a request from a standby to the leader.
+//!
+//! Only a request that never reached a leader may be sent again: any other may have been applied.
+
+use std::time::Duration;
+
+use allotment_security::cutoff::is_grpc;
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, header};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+
+use super::config::Config;
+use super::failure::Failure;
+use crate::security::{ASKED_BY, Door, Kind, Pool};
+
+/// A leader that takes longer to accept a connection is stopped, cut off or gone.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// So is one that does not answer pings for this long.
+const KEEPALIVE: Duration = Duration::from_secs(5);
+/// Added to the leader's own timeout, so that its error arrives first.
+const MARGIN: Duration = Duration::from_secs(1);
+
+/// The headers of one connection (RFC 9110, 7.6.1), and the host, which is the leader's.
+const HOP_BY_HOP: [HeaderName; 7] = [
+    header::CONNECTION,
+    header::HOST,
+    header::PROXY_AUTHENTICATE,
+    header::PROXY_AUTHORIZATION,
+    header::TE,
+    header::TRANSFER_ENCODING,
+    header::UPGRADE,
+];
+
+/// `host:port` of `http://host:port`.
+pub fn host_and_port(url: &str) -> &str {
+    url.strip_prefix("http://").unwrap_or(url)
+}
+
+/// Reads a request body of at most `limit` bytes.
+///
+/// # Errors
+/// 413 as soon as it is known to be larger, and 400 if it is incomplete.
+pub async fn read_body(headers: &HeaderMap, body: Body, limit: usize) -> Result<Bytes, Failure> {
+    let too_large = || {
+        let why = format!("the body is larger than {limit} bytes; send less at once");
+        Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why)
+    };
+    let announced = headers.get(header::CONTENT_LENGTH);
+    let announced = announced.and_then(|len| len.to_str().ok()?.parse::<u64>().ok());
+    if announced.is_some_and(|len| len > limit as u64) {
+        return Err(too_large());
+    }
+    match Limited::new(body, limit).collect().await {
+        Ok(collected) => Ok(collected.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
+        Err(error) => {
+            let why = format!("the body is incomplete: {error}");
+            Err(Failure::new(StatusCode::BAD_REQUEST, why))
+        }
+    }
+}
+
+/// Why the leader did not respond.
+pub(super) enum Unanswered {
+    /// It never got the request.
+    NotReached(Failure),
+    Failed(Failure),
+}
+
+/// A standby's connections to leaders.
+pub(super) struct Forwarder {
+    http: Pool,
+    grpc: Pool,
+    here: String,
+    via: HeaderName,
+    timeout: Option<Duration>,
+}
+
+fn bad_gateway(message: String) -> Failure {
+    Failure::new(StatusCode::BAD_GATEWAY, message)
+}
+
+impl Forwarder {
+    pub(super) fn new(config: &Config, url: &str, via: &'static str) -> Self {
+        let dial = config.credentials.dial(Kind::Program);
+        let dial = dial.within(CONNECT_TIMEOUT);
+        let mut http2 = Client::builder(TokioExecutor::new());
+        http2
+            .http2_only(true)
+            .timer(TokioTimer::new())
+            .http2_keep_alive_interval(KEEPALIVE)
+            .http2_keep_alive_timeout(KEEPALIVE);
+        Self {
+            http: Pool::new(dial.clone()),
+            grpc: Pool::with(&http2, dial),
+            here: host_and_port(url).to_owned(),
+            via: HeaderName::from_static(via),
+            timeout: config.response_timeout.map(|limit| limit + MARGIN),
+        }
+    }
+
+    /// Sends the request to `leader` on behalf of its caller. `target` is the URI as it arrived.
+    pub(super) async fn send(
+        &self,
+        leader: &str,
+        door: &Door,
+        (head, target): (&Parts, &Uri),
+        body: Bytes,
+    ) -> Result<Response, Unanswered> {
+        let place = host_and_port(leader);
+        let via = HeaderValue::try_from(format!("1.1 {}", self.here)).ok();
+        let mut earlier = head.headers.get_all(&self.via).iter();
+        if earlier.any(|earlier| Some(earlier) == via.as_ref()) {
+            return Err(Unanswered::Failed(bad_gateway(format!(
+                "Detected proxying loop: this request already came through {}, which forwards to \
+                 {place}; check the --advertise URLs",
+                self.here
+            ))));
+        }
+        let mut request = Request::new(Body::from(body));
+        let path = target.path_and_query().map_or("/", |path| path.as_str());
+        *request.uri_mut() = format!("{leader}{path}").parse().map_err(|error| {
+            let why =
+                format!("the leader's URL {leader:?} is invalid ({error}); check its --advertise");
+            Unanswered::Failed(bad_gateway(why))
+        })?;
+        request.method_mut().clone_from(&head.method);
+        let headers = request.headers_mut();
+        headers.clone_from(&head.headers);
+        self.relay(headers, via.clone());
+        // Without it the leader would see this process as the caller.
+        let caller = door.asked_by();
+        headers.insert(ASKED_BY, caller.unwrap_or(HeaderValue::from_static("")));
+        let pool = if is_grpc(&head.headers) {
+            headers.insert(header::TE, HeaderValue::from_static("trailers"));
+            &self.grpc
+        } else {
+            &self.http
+        };
+        let limit = self.timeout.unwrap_or(Duration::MAX);
+        let response = tokio::time::timeout(limit, pool.request(request)).await;
+        let mut response = match response {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) if error.is_connect() => {
+                return Err(Unanswered::NotReached(bad_gateway(format!(
+                    "the leader at {place} cannot be reached from the standby at {}; try again \
+                     when its lease has expired and another process has taken over",
+                    self.here
+                ))));
+            }
+            Ok(Err(_)) => {
+                return Err(Unanswered::Failed(bad_gateway(format!(
+                    "the connection to the leader at {place} broke: the request may have been \
+                     applied, so check before retrying"
+                ))));
+            }
+            Err(_) => {
+                let why = format!(
+                    "the leader at {place} did not respond within {} s: the request may still be \
+                     applied, so check before retrying",
+                    limit.as_secs()
+                );
+                let failure = Failure::new(StatusCode::GATEWAY_TIMEOUT, why);
+                return Err(Unanswered::Failed(failure));
+            }
+        };
+        self.relay(response.headers_mut(), via);
+        Ok(response.map(Body::new))
+    }
+
+    fn relay(&self, headers: &mut HeaderMap, via: Option<HeaderValue>) {
+        for name in HOP_BY_HOP {
+            headers.remove(name);
+        }
+        if let Some(via) = via {
+            headers.append(self.via.clone(), via);
+        }
+    }
+}

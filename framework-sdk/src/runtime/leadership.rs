@@ -1,0 +1,199 @@
+//! The life of a process between standing by and leading.
+//!
+//! A term starts by taking the storage over and loading the core, and ends by dropping both, at any
+//! point: what was not durable was not answered.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tracing::{info, warn};
+
+use super::driver::{Driver, End};
+use super::framework::{Framework, Start};
+use super::handle::Handle;
+use super::process::{Leader, Process, Status};
+use super::running::stop_requested;
+use super::service::{Service, Term};
+use super::storage::{Opening, Storage, StorageError};
+use crate::clock::wall_clock;
+use crate::{Election, Standing, Terms, default_role};
+
+/// How long a process with a locked storage waits for the election before the lock alone decides.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a lock that another process holds is tried.
+const LOCK_RETRY: Duration = Duration::from_millis(200);
+/// How long a process with a locked storage lets others go first after it stepped down.
+const LOCK_COURTESY: Duration = Duration::from_secs(1);
+
+type LocationOf<S> = <<S as Service>::Storage as Storage>::Location;
+
+/// Leads when it may and stands by otherwise, until it is stopped.
+///
+/// # Errors
+/// Why no process of this framework can continue.
+pub(super) async fn run<S: Service>(
+    process: &Arc<Process<S>>,
+    location: &LocationOf<S>,
+    stop: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
+    let config = &process.config;
+    let terms = Terms {
+        key: config.election_key.clone(),
+        lease: config.leader_lease,
+        url: process.url.clone(),
+        alone: config.alone,
+    };
+    let mut election = Election::start(process.store.clone(), terms);
+    let result = take_part(process, location, &mut election, &stop).await;
+    election.leave().await;
+    result
+}
+
+async fn take_part<S: Service>(
+    process: &Arc<Process<S>>,
+    location: &LocationOf<S>,
+    election: &mut Election,
+    stop: &watch::Receiver<bool>,
+) -> anyhow::Result<()> {
+    let is_locked = S::Storage::IS_LOCKED;
+    // A standby must not touch a locked storage, so it first hears who leads.
+    let mut retry = is_locked.then_some(VERDICT_TIMEOUT);
+    loop {
+        tokio::select! {
+            _ = election.changed() => {}
+            () = tokio::time::sleep(retry.unwrap_or_default()), if retry.is_some() => {}
+            () = stop_requested(stop.clone()) => return Ok(()),
+        }
+        retry = None;
+        match election.standing() {
+            Standing::Follows(leader) => {
+                if !is_locked {
+                    learn_role(process).await;
+                }
+                process.set_status(Status::Standby(leader.url));
+            }
+            Standing::Unknown(reason) if !is_locked => process.set_blocked(&reason),
+            Standing::Leads | Standing::Unknown(_) => {
+                let asked = match lead(process, location, election, stop).await? {
+                    End::Stopped => return Ok(()),
+                    End::Locked(reason) => {
+                        process.set_blocked(&reason);
+                        retry = Some(LOCK_RETRY);
+                        continue;
+                    }
+                    End::Lost(reason) => {
+                        warn!(reason, "leadership lost");
+                        None
+                    }
+                    End::Abdicated(asked) => Some(asked),
+                };
+                // Another process may have taken the storage without being elected.
+                let was_elected = election.abdicate().await;
+                if let Some(asked) = asked {
+                    let _gone = asked.send(());
+                }
+                if is_locked && !matches!(election.standing(), Standing::Follows(_)) {
+                    tokio::time::sleep(LOCK_COURTESY).await;
+                }
+                // Otherwise the election changed during the term, and says so only once.
+                if is_locked || !was_elected {
+                    retry = Some(Duration::ZERO);
+                }
+            }
+        }
+    }
+}
+
+/// A standby reports the framework's role, too.
+async fn learn_role<S: Service>(process: &Process<S>) {
+    if let Ok(entries) = process.store.list(default_role::KEY).await
+        && let Some(entry) = entries.first()
+    {
+        process.role.choose(Some(&entry.value), false);
+    }
+}
+
+/// Returns why this process must step down, as soon as it must.
+async fn deposed(election: &mut Election, is_locked: bool) -> String {
+    if is_locked {
+        format!(
+            "the process at {} was elected",
+            election.follows().await.url
+        )
+    } else {
+        election.lost().await
+    }
+}
+
+/// One term of leadership.
+async fn lead<S: Service>(
+    process: &Arc<Process<S>>,
+    location: &LocationOf<S>,
+    election: &mut Election,
+    stop: &watch::Receiver<bool>,
+) -> anyhow::Result<End> {
+    let is_locked = S::Storage::IS_LOCKED;
+    // While a lock is retried, `/health` keeps the reason.
+    if !is_locked || matches!(*process.status().borrow(), Status::Standby(_)) {
+        process.set_status(Status::Waiting("this process is taking over".to_owned()));
+    }
+    let mut interrupted = std::pin::pin!(async {
+        tokio::select! {
+            reason = deposed(election, is_locked) => End::Lost(reason),
+            () = stop_requested(stop.clone()) => End::Stopped,
+        }
+    });
+    let driver = tokio::select! {
+        end = &mut interrupted => return Ok(end),
+        driver = load(process, location) => driver,
+    };
+    match driver {
+        Ok(driver) => driver.run(interrupted).await,
+        Err(StorageError::Taken(reason)) if is_locked => Ok(End::Locked(reason)),
+        Err(StorageError::Taken(reason)) => Ok(End::Lost(reason)),
+        Err(StorageError::Fatal(error)) => Err(error),
+    }
+}
+
+async fn load<S: Service>(
+    process: &Arc<Process<S>>,
+    location: &LocationOf<S>,
+) -> Result<Driver<S>, StorageError> {
+    let opening = Opening {
+        store: &process.store,
+        role: &process.role,
+        on_wait: &|reason| process.set_blocked(reason),
+    };
+    let (mut storage, mut stored) = S::Storage::open(location, opening).await?;
+    let (handle, messages) = Handle::new(process.config.response_timeout);
+    let mut tasks = JoinSet::new();
+    let term = Term {
+        process,
+        handle: handle.clone(),
+        storage: &mut storage,
+        stored: &mut stored,
+        tasks: &mut tasks,
+    };
+    let prepared = process.service.lead(term).await;
+    // A commit in `lead` can find the storage taken, too.
+    let (settings, edge, state) =
+        prepared.map_err(|error| error.downcast().unwrap_or_else(StorageError::Fatal))?;
+    let start = Start {
+        role: process.role().clone(),
+        seed: uuid::Uuid::new_v4().as_u64_pair().0,
+        now: wall_clock(),
+    };
+    let core = S::Framework::load(settings, start, stored)?;
+    info!(framework = ?core.id(), "this process leads; state loaded");
+    let state = Arc::new(state);
+    let leader = Leader { handle, state };
+    let process = Arc::clone(process);
+    Ok(Driver::new(
+        process,
+        (core, storage, edge),
+        (leader, messages),
+        tasks,
+    )?)
+}

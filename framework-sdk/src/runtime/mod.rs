@@ -1,0 +1,51 @@
+//! Runs a framework as a replicated, authenticated server.
+//!
+//! You write a pure [`Framework`] and a [`Service`] that connects it to the outside. [`serve`] adds
+//! TLS, leader election, resubscription, group commit, forwarding from standbys, `/health`,
+//! `/metrics`, `/v1/why`, traces and the audit log. `examples/frameworks/keeper.rs` is a complete example.
+//!
+//! - `framework`, `explanation`: the pure core and the schema of `/v1/why`.
+//! - `storage`: where its records go. `service`: its routes and effects. `basic`: the simplest service.
+//! - `config`, `descriptor`, `running`: how a process starts and stops.
+//! - `leadership`: the election. `driver`: the loop that owns the core. `handle`: the way to it.
+//! - `process`, `routes`, `forward`, `failure`, `builtin`: HTTP.
+//! - `metrics`, [`traces`]: monitoring.
+
+mod basic;
+mod builtin;
+mod config;
+mod descriptor;
+mod driver;
+mod explanation;
+mod failure;
+mod forward;
+mod framework;
+mod handle;
+mod leadership;
+mod metrics;
+mod process;
+mod routes;
+mod running;
+mod service;
+mod storage;
+pub mod traces;
+
+pub use anyhow;
+pub use axum;
+
+pub use self::basic::{Action, Api, Basic};
+pub use self::config::{Config, StartError};
+pub use self::descriptor::{Descriptor, Launch};
+pub use self::driver::Context;
+pub use self::explanation::{Explanation, Query, RECENT, Report};
+pub use self::failure::Failure;
+pub use self::forward::{host_and_port, read_body};
+pub use self::framework::{Framework, Input, InputOf, RequestId, Start, StepOf};
+pub use self::handle::Handle;
+pub use self::metrics::{Metric, Metrics};
+pub use self::process::{Leader, Location, Process, Status};
+pub use self::routes::{Access, Audit, Routes, Scope};
+pub use self::running::{Running, serve};
+pub use self::service::{Service, Term};
+pub use self::storage::{Entries, KeyValue, Opening, Replicated, Storage, StorageError};
+pub use crate::clock::wall_clock as now;

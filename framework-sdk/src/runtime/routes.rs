@@ -1,0 +1,314 @@
+//! A framework's routes. Each declares its permission, which is checked before its handler runs.
+
+use std::sync::Arc;
+
+use allotment_security::cutoff::is_grpc;
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::Response;
+use axum::routing::MethodRouter;
+use http::request::Parts;
+use http::{StatusCode, Uri};
+use tonic::codegen::Service as _;
+
+use super::failure::Failure;
+use super::forward::{Unanswered, read_body};
+use super::process::{Leader, Location, Process, Status};
+use super::service::Service;
+use crate::security::{Door, Object, Peer, Right, refuse_foreign_pages};
+
+/// Who may use a route on a secured cluster.
+///
+/// Every handler can extract `Extension<Door>`. Unless the route is [`Self::Public`] or
+/// [`Self::Token`], it can also extract `Extension<Caller>`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// Anyone.
+    Public,
+    /// Callers with this permission in the framework's role.
+    Role(Right),
+    /// Callers with this permission on the whole cluster.
+    Cluster(Right),
+    /// Callers with at least one permission. The handler must check the object of the request.
+    PerObject,
+    /// The request contains a secret, which the handler must check. It needs TLS, and its path
+    /// stays out of the audit log.
+    Token,
+}
+
+/// Which process answers a route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// The one that receives the request.
+    Process,
+    /// The leader. Standbys forward the request.
+    Leader,
+}
+
+/// Which calls of a gRPC method go to the audit log. For HTTP, all but the safe methods do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audit {
+    /// All calls.
+    Always,
+    /// Denied calls.
+    IfDenied,
+}
+
+type Handlers<S> = MethodRouter<Arc<Process<S>>>;
+
+/// The routes of a [`Service`]. Paths use axum's syntax, and extra slashes at both ends of a
+/// request's path are ignored.
+pub struct Routes<S: Service> {
+    process: Arc<Process<S>>,
+    router: Router<Arc<Process<S>>>,
+    paths: Vec<String>,
+}
+
+struct Rule<S: Service> {
+    process: Arc<Process<S>>,
+    path: String,
+    access: Access,
+    scope: Scope,
+    /// Set for a gRPC method.
+    audit: Option<Audit>,
+}
+
+/// A request's URI before its path was trimmed.
+#[derive(Clone)]
+struct Target(Uri);
+
+impl<S: Service> Routes<S> {
+    pub(super) fn new(process: Arc<Process<S>>) -> Self {
+        Self {
+            process,
+            router: Router::new(),
+            paths: Vec::new(),
+        }
+    }
+
+    /// Adds a route that the leader answers. Its handlers can extract [`Leader`].
+    pub fn route(self, path: &str, access: Access, handlers: Handlers<S>) -> Self {
+        self.add(path, (access, Scope::Leader, None), handlers)
+    }
+
+    /// Adds a route that every process answers itself.
+    pub fn local(self, path: &str, access: Access, handlers: Handlers<S>) -> Self {
+        self.add(path, (access, Scope::Process, None), handlers)
+    }
+
+    /// Adds a gRPC method, such as `/allot.v1.Batch/SubmitJobs`, that the leader answers.
+    pub fn rpc(self, path: &str, access: Access, audit: Audit, handlers: Handlers<S>) -> Self {
+        self.add(path, (access, Scope::Leader, Some(audit)), handlers)
+    }
+
+    /// Lets the leader answer all other paths.
+    pub fn fallback(mut self, access: Access, handlers: Handlers<S>) -> Self {
+        let handlers = self.guarded("", (access, Scope::Leader, None), handlers);
+        let handlers = handlers.with_state::<()>(Arc::clone(&self.process));
+        self.router = self.router.fallback_service(handlers);
+        self
+    }
+
+    pub(super) fn has(&self, path: &str) -> bool {
+        self.paths.iter().any(|known| known == path)
+    }
+
+    pub(super) fn add(
+        mut self,
+        path: &str,
+        rule: (Access, Scope, Option<Audit>),
+        handlers: Handlers<S>,
+    ) -> Self {
+        let handlers = self.guarded(path, rule, handlers);
+        self.router = self.router.route(path, handlers);
+        self.paths.push(path.to_owned());
+        self
+    }
+
+    fn guarded(
+        &self,
+        path: &str,
+        (access, scope, audit): (Access, Scope, Option<Audit>),
+        handlers: Handlers<S>,
+    ) -> Handlers<S> {
+        let rule = Rule {
+            process: Arc::clone(&self.process),
+            path: path.to_owned(),
+            access,
+            scope,
+            audit,
+        };
+        handlers.layer(from_fn_with_state(Arc::new(rule), guard::<S>))
+    }
+
+    /// Everything that the port serves.
+    pub(super) fn finish(self) -> Router {
+        let counters = self.process.counters.clone();
+        let router: Router = self.router.with_state(self.process);
+        let serve = move |request: Request| {
+            let (mut router, counters) = (router.clone(), counters.clone());
+            async move {
+                let (mut head, body) = request.into_parts();
+                let response = match S::intercept(&head) {
+                    Some(response) => response,
+                    None => {
+                        trim_path(&mut head);
+                        let Ok(response) = router.call(Request::from_parts(head, body)).await;
+                        response
+                    }
+                };
+                counters.requests.inc();
+                if response.status().as_u16() >= 400 {
+                    counters.refusals.inc();
+                }
+                response
+            }
+        };
+        Router::new()
+            .fallback(serve)
+            .layer(from_fn(refuse_foreign_pages))
+    }
+}
+
+fn trim_path(head: &mut Parts) {
+    head.extensions.insert(Target(head.uri.clone()));
+    let trimmed = head.uri.path().trim_matches('/');
+    if trimmed.len() + 1 == head.uri.path().len() {
+        return;
+    }
+    let query = head.uri.query().map(|query| format!("?{query}"));
+    if let Ok(uri) = format!("/{trimmed}{}", query.unwrap_or_default()).parse() {
+        head.uri = uri;
+    }
+}
+
+/// Runs before the handlers of every route.
+async fn guard<S: Service>(
+    State(rule): State<Arc<Rule<S>>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (mut head, mut body) = request.into_parts();
+    let is_rpc = is_grpc(&head.headers);
+    let render = |failure: Failure| match is_rpc {
+        true => tonic::Status::from(failure).into_http(),
+        false => S::render(failure),
+    };
+    let process = &rule.process;
+    if rule.access == Access::Token && process.config.credentials.are_there() && !peer.is_encrypted
+    {
+        let why = "this request contains a secret, so it needs TLS: use https";
+        return render(Failure::new(StatusCode::UPGRADE_REQUIRED, why));
+    }
+    let mut door = process.guard.of_headers(Some(&peer), &head.headers);
+    let mut leader = None;
+    if rule.scope == Scope::Leader {
+        match forward(process, &door, &head, &mut body).await {
+            Ok(Forwarded::No(here)) => leader = Some(here),
+            // The leader has audited it.
+            Ok(Forwarded::Yes(response)) => return response,
+            Err(failure) => return render(failure),
+        }
+    }
+    let (call, is_change) = rule.audited(&head, is_rpc);
+    let response = match rule.authorize(leader, &mut door, &mut head).await {
+        Ok(()) => next.run(Request::from_parts(head, body)).await,
+        Err(failure) => render(failure),
+    };
+    door.finish(&call, is_change, response).await
+}
+
+enum Forwarded<S: Service> {
+    Yes(Response),
+    No(Leader<S>),
+}
+
+/// Forwards a request unless this process leads. If the leader has just died, its successor gets
+/// the request.
+async fn forward<S: Service>(
+    process: &Process<S>,
+    door: &Door,
+    head: &Parts,
+    body: &mut Body,
+) -> Result<Forwarded<S>, Failure> {
+    let target = head.extensions.get().map_or(&head.uri, |Target(uri)| uri);
+    let mut unreached = Vec::new();
+    loop {
+        let url = match process.locate().await? {
+            Location::Here(leader) => return Ok(Forwarded::No(leader)),
+            Location::There(url) => url,
+        };
+        if let Some(at) = unreached.iter().position(|(dead, _)| *dead == url) {
+            let (_, failure) = unreached.swap_remove(at);
+            return Err(failure);
+        }
+        let bytes = read_body(&head.headers, std::mem::take(body), S::BODY_LEN_MAX).await?;
+        *body = Body::from(bytes.clone());
+        match process
+            .forwarder
+            .send(&url, door, (head, target), bytes)
+            .await
+        {
+            Ok(response) => return Ok(Forwarded::Yes(response)),
+            Err(Unanswered::Failed(failure)) => return Err(failure),
+            Err(Unanswered::NotReached(failure)) => {
+                let dead = Status::Standby(url.clone());
+                process.wait_until(|status| *status != dead).await;
+                unreached.push((url, failure));
+            }
+        }
+    }
+}
+
+impl<S: Service> Rule<S> {
+    /// The call's name in the audit log, and whether it is recorded even if it is allowed.
+    fn audited(&self, head: &Parts, is_rpc: bool) -> (String, bool) {
+        let path = match self.access {
+            Access::Token => &self.path,
+            _ => head.uri.path(),
+        };
+        match self.audit {
+            Some(audit) => {
+                let method = path.rsplit('.').next().unwrap_or(path);
+                (method.to_owned(), audit == Audit::Always)
+            }
+            // An unknown method. A declared HTTP route is audited whatever its content type is.
+            None if is_rpc && self.access == Access::Public => (path.to_owned(), false),
+            None => (format!("{} {path}", head.method), !head.method.is_safe()),
+        }
+    }
+
+    /// Checks the permission and adds what handlers extract.
+    async fn authorize(
+        &self,
+        leader: Option<Leader<S>>,
+        door: &mut Door,
+        head: &mut Parts,
+    ) -> Result<(), Failure> {
+        if let Some(leader) = leader {
+            *door = S::authenticate(&self.process, &leader.state, head, door.clone())?;
+            head.extensions.insert(leader);
+        }
+        head.extensions.insert(door.clone());
+        let (right, object) = match self.access {
+            Access::Public | Access::Token => return Ok(()),
+            Access::Role(right) => (right, Object::Role(self.process.role().as_str())),
+            Access::Cluster(right) => (right, Object::Cluster),
+            Access::PerObject => (Right::View, Object::Something),
+        };
+        let caller = door.caller().await?;
+        let allowed = caller.may(right, object);
+        allowed.map_err(|why| Failure::denied(&caller, &why))?;
+        head.extensions.insert(caller);
+        Ok(())
+    }
+}
+
+impl<S: Service> std::fmt::Debug for Routes<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(&self.paths).finish()
+    }
+}

@@ -1,0 +1,130 @@
+//! OpenTelemetry traces from the submission of an app or of jobs to the first task.
+//!
+//! A framework's loop shows [`Traces`] what it accepts, says and hears anyway. Without an endpoint in
+//! the environment nothing is kept. `spans`: a trace as OTLP has it. `export`: its way to a collector.
+
+mod export;
+mod spans;
+
+use std::collections::BTreeMap;
+
+use crate::api::TaskState;
+use crate::{Call, Operation, Task, Update};
+use allotment_types::{TaskId, Timestamp};
+use tokio::sync::mpsc;
+
+use spans::Trace;
+
+/// The most submissions that are followed at a time; beyond it the older half is forgotten.
+const OPEN_MAX: usize = 10_000;
+
+/// The submissions of one framework that have no running task yet.
+#[derive(Debug)]
+pub struct Traces {
+    /// When it is full, traces are dropped: no loop waits for a collector.
+    finished: Option<mpsc::Sender<Trace>>,
+    /// By what was submitted.
+    waiting: BTreeMap<String, Trace>,
+    starting: BTreeMap<TaskId, Trace>,
+}
+
+fn keep<K: Ord>(open: &mut BTreeMap<K, Trace>, key: K, trace: Trace) {
+    if open.len() >= OPEN_MAX {
+        let mut times: Vec<Timestamp> = open.values().map(|trace| trace.received).collect();
+        let middle = *times.select_nth_unstable(OPEN_MAX / 2).1;
+        open.retain(|_, trace| trace.received > middle);
+    }
+    open.insert(key, trace);
+}
+
+fn launched(operation: &Operation) -> &[Task] {
+    match operation {
+        Operation::Launch(tasks) | Operation::LaunchGroup { tasks, .. } => tasks,
+        _ => &[],
+    }
+}
+
+impl Traces {
+    /// Sends where OpenTelemetry's environment variables say; within a runtime. `kind` is what is
+    /// submitted: "app".
+    pub fn of_environment(service: &str, kind: &'static str) -> Self {
+        let finished = export::start(service, kind).unwrap_or_else(|reason| {
+            tracing::warn!(reason, "no traces are sent");
+            None
+        });
+        Self {
+            finished,
+            waiting: BTreeMap::new(),
+            starting: BTreeMap::new(),
+        }
+    }
+
+    /// Whether anybody gets them.
+    pub const fn are_wanted(&self) -> bool {
+        self.finished.is_some()
+    }
+
+    /// `subject` came at `received`, and is durable since `stored`.
+    pub fn on_submitted(&mut self, subject: String, received: Timestamp, stored: Timestamp) {
+        if self.are_wanted() {
+            let trace = Trace {
+                subject: subject.clone(),
+                received,
+                stored,
+                ..Trace::default()
+            };
+            keep(&mut self.waiting, subject, trace);
+        }
+    }
+
+    /// What was submitted is done without a task: a later one is not its first.
+    pub fn forget(&mut self, subject: &str) {
+        self.waiting.remove(subject);
+    }
+
+    /// The framework says this to the master; `subject` tells whose a task is.
+    pub fn on_call(
+        &mut self,
+        now: Timestamp,
+        call: &Call,
+        subject: impl Fn(&Task) -> Option<String>,
+    ) {
+        let (agent, tasks): (_, Vec<&Task>) = match call {
+            _ if self.waiting.is_empty() => return,
+            Call::Accept { agent, tasks, .. } => (agent, tasks.iter().collect()),
+            Call::Operate {
+                agent, operations, ..
+            } => (agent, operations.iter().flat_map(launched).collect()),
+            _ => return,
+        };
+        for task in tasks {
+            if let Some(mut trace) = subject(task).and_then(|of| self.waiting.remove(&of)) {
+                (trace.launched, trace.agent, trace.task) =
+                    (now, agent.to_string(), task.id.to_string());
+                keep(&mut self.starting, task.id.clone(), trace);
+            }
+        }
+    }
+
+    /// The framework hears this of a task.
+    pub fn on_update(&mut self, now: Timestamp, update: &Update) {
+        let has_run = matches!(
+            update.state,
+            TaskState::TaskRunning | TaskState::TaskFinished
+        );
+        if (has_run || update.is_terminal())
+            && let Some(finished) = &self.finished
+            && let Some(mut trace) = self.starting.remove(&update.task)
+        {
+            trace.ended = now;
+            trace.failure = (!has_run).then(|| {
+                format!(
+                    "{}: {}",
+                    update.state.as_str_name(),
+                    update.message.as_deref().unwrap_or_default()
+                )
+            });
+            let _dropped = finished.try_send(trace);
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The queue's database as a [`Storage`].
+//!
+//! Its lock decides which process serves, and a hung process keeps it. The election only says who
+//! opens it next.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use allotment_framework_sdk::default_role::{self, DefaultRole};
+use allotment_framework_sdk::runtime::{Opening, Storage, StorageError};
+use anyhow::{Context as _, anyhow};
+
+use crate::core::{Durable, Record};
+use crate::store::{Reader, Store, StoreError};
+
+/// How often event logs that could not be written are tried again.
+const LOG_RETRY: Duration = Duration::from_secs(2);
+
+/// Where the database is.
+#[derive(Debug)]
+pub(crate) struct Directory {
+    pub(super) path: PathBuf,
+    pub(super) history_max: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Database {
+    /// `None` while a blocking thread uses it, and after a failure.
+    store: Option<Store>,
+    pub(super) reader: Reader,
+}
+
+impl Storage for Database {
+    type Location = Directory;
+    type Stored = Durable;
+    type Record = Record;
+
+    const IS_LOCKED: bool = true;
+
+    async fn open(
+        directory: &Directory,
+        opening: Opening<'_>,
+    ) -> Result<(Self, Durable), StorageError> {
+        let (path, history_max) = (directory.path.clone(), directory.history_max);
+        let opened = tokio::task::spawn_blocking(move || Store::open(&path, history_max));
+        let path = directory.path.as_path();
+        let unusable = || format!("cannot use the data directory {}", path.display());
+        let (store, durable) = match opened.await.with_context(unusable)? {
+            Ok(opened) => opened,
+            Err(error) if error.is_in_use() => {
+                return Err(StorageError::Taken(format!(
+                    "another process keeps the lock of {}: it hangs, cannot reach the masters, or \
+                     its machine has just failed; resume or stop it, and this process takes over",
+                    path.display()
+                )));
+            }
+            Err(error) => return Err(anyhow!("{}: {error}", unusable()).into()),
+        };
+        if let Some(cluster) = opening.store.cluster() {
+            Store::keep_cluster(path, &cluster).map_err(|error| anyhow!("{error}"))?;
+        }
+        choose_role(path, opening.role, &durable).with_context(unusable)?;
+        let reader = store.reader();
+        let store = Some(store);
+        Ok((Self { store, reader }, durable))
+    }
+
+    /// All groups are one transaction.
+    async fn commit(&mut self, groups: Vec<Vec<Record>>) -> Result<(), StorageError> {
+        let join = |mut all: Vec<Record>, mut next: Vec<Record>| {
+            all.append(&mut next);
+            all
+        };
+        let records = groups.into_iter().reduce(join).unwrap_or_default();
+        self.write(move |store| store.commit(records)).await
+    }
+
+    fn maintenance_delay(&self) -> Option<Duration> {
+        self.store.as_ref()?.owes_logs().then_some(LOG_RETRY)
+    }
+
+    async fn maintain(&mut self) -> Result<(), StorageError> {
+        self.write(Store::write_owed_logs).await
+    }
+}
+
+impl Database {
+    async fn write(
+        &mut self,
+        work: impl FnOnce(&mut Store) -> Result<(), StoreError> + Send + 'static,
+    ) -> Result<(), StorageError> {
+        let mut store = self
+            .store
+            .take()
+            .context("the queue's database is closed")?;
+        let written = tokio::task::spawn_blocking(move || work(&mut store).map(|()| store));
+        let written = written.await.context("the queue's writer failed")?;
+        self.store = Some(written.map_err(|error| {
+            anyhow!("{error}; free space or repair the disk, then start the batch framework again")
+        })?);
+        Ok(())
+    }
+}
+
+/// A new queue records its default role beside the database.
+fn choose_role(directory: &Path, role: &DefaultRole, durable: &Durable) -> std::io::Result<()> {
+    let file = directory.join(default_role::KEY);
+    let stored = file
+        .try_exists()?
+        .then(|| std::fs::read(&file))
+        .transpose()?;
+    let is_new = durable.framework.is_none() && durable.next_cluster <= 1;
+    if let Some(name) = role.choose(stored.as_deref(), is_new) {
+        std::fs::write(&file, name)?;
+        std::fs::File::open(&file)?.sync_all()?;
+    }
+    Ok(())
+}

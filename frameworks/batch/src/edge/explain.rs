@@ -1,0 +1,142 @@
+//! `/v1/why`: clusters with held, waiting or recently failed jobs, or one job.
+
+use std::collections::BTreeMap;
+
+use allotment_framework_sdk::runtime::{self, Explanation, Query, RECENT};
+use allotment_proto::allot::{
+    JobSelection, JobView, ListHistoryRequest, ListJobsRequest, WhyJobResponse,
+};
+use tonic::{Code, Status};
+
+use super::serve::Server;
+use super::why::{self, Facts};
+use crate::core::framework::{about_cluster, count_jobs};
+use crate::core::job::JobKey;
+
+/// How many held and how many waiting clusters get their reason. Each is compared with all agents.
+const EXPLAINED_MAX: usize = 10;
+/// How many of the latest finished jobs are searched for failures.
+const HISTORY_MAX: usize = 500;
+
+impl Server {
+    /// Why a job is in its state.
+    pub(super) async fn why(&self, key: JobKey) -> Result<WhyJobResponse, Status> {
+        let (mut job, unfinished) = self.find(key).await?;
+        job.spec = None;
+        if !unfinished {
+            let lines = vec![why::past(&job)];
+            return Ok(WhyJobResponse { job, lines });
+        }
+        let lines = match self.inspect(move |core| Facts::of(core, key)).await? {
+            Some(facts) => facts.explain(&job, &self.agents.cluster).await,
+            None => {
+                vec![(job.reason.clone()).unwrap_or_else(|| "it has ended this moment".to_owned())]
+            }
+        };
+        Ok(WhyJobResponse { job, lines })
+    }
+
+    pub(super) async fn explain(&self, query: Query) -> Result<Vec<Explanation>, Status> {
+        if let Some(key) = query.subject.as_deref().and_then(job_key) {
+            return Ok(Vec::from_iter(self.why_if_known(key).await?.map(of_job)));
+        }
+        let lists_all = query.subject.is_none();
+        let mut clusters = self.handle.explain(query).await?;
+        for (state, job_state) in [("held", "held"), ("waiting", "idle")] {
+            let alike = clusters.iter_mut().filter(|cluster| cluster.state == state);
+            for cluster in alike.take(EXPLAINED_MAX).collect::<Vec<_>>() {
+                self.add_reason(cluster, job_state).await?;
+            }
+        }
+        if lists_all {
+            let latest = |reader: &crate::store::Reader| {
+                reader.history(&ListHistoryRequest::default(), HISTORY_MAX)
+            };
+            let (past, _) = self.read(latest).await?;
+            let jobs: Vec<JobView> = past.iter().map(|past| self.past(past)).collect();
+            clusters.extend(failures(&jobs));
+        }
+        Ok(clusters)
+    }
+
+    async fn why_if_known(&self, key: JobKey) -> Result<Option<WhyJobResponse>, Status> {
+        match self.why(key).await {
+            Err(status) if status.code() == Code::NotFound => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Explains a cluster by its first job in this state.
+    async fn add_reason(&self, cluster: &mut Explanation, state: &str) -> Result<(), Status> {
+        let request = ListJobsRequest {
+            selection: Some(JobSelection {
+                clusters: Vec::from_iter(cluster.id.parse::<u32>().ok()),
+                ..JobSelection::default()
+            }),
+            states: vec![state.to_owned()],
+            ..ListJobsRequest::default()
+        };
+        let first = self
+            .inspect(move |core| core.list(&request, 1).0.pop())
+            .await?;
+        let Some(JobView {
+            cluster: id, proc, ..
+        }) = first
+        else {
+            return Ok(());
+        };
+        if let Some(why) = self.why_if_known(JobKey { cluster: id, proc }).await? {
+            let job = of_job(why);
+            (cluster.headline, cluster.next) = (job.headline, job.next);
+            (cluster.since, cluster.lines) = (job.since, job.lines);
+        }
+        Ok(())
+    }
+}
+
+fn job_key(subject: &str) -> Option<JobKey> {
+    let (cluster, proc) = subject.split_once('.')?;
+    let (cluster, proc) = (cluster.parse().ok()?, proc.parse().ok()?);
+    Some(JobKey { cluster, proc })
+}
+
+fn of_job(WhyJobResponse { job, lines }: WhyJobResponse) -> Explanation {
+    let id = format!("{}.{}", job.cluster, job.proc);
+    Explanation {
+        kind: "job".to_owned(),
+        name: format!("job {id}"),
+        id,
+        state: job.state,
+        headline: lines.first().cloned().unwrap_or_default(),
+        next: lines.get(1).cloned().unwrap_or_default(),
+        since: Some(job.since),
+        lines,
+        ..Explanation::default()
+    }
+}
+
+/// One entry for each cluster with recent failures. `ended` starts with the latest job.
+fn failures(ended: &[JobView]) -> Vec<Explanation> {
+    let now = runtime::now().as_secs_f64();
+    let mut failed: BTreeMap<u32, (&JobView, u32)> = BTreeMap::new();
+    for job in ended {
+        let is_recent = now - job.since < RECENT.as_secs_f64();
+        if is_recent && job.state == "completed" && job.success == Some(false) {
+            failed.entry(job.cluster).or_insert((job, 0)).1 += 1;
+        }
+    }
+    let explained = failed.into_values().map(|(job, n)| Explanation {
+        extent: count_jobs(n),
+        headline: match job.exit_signal {
+            Some(signal) => format!("The latest was ended by signal {signal}."),
+            None => format!("The latest exited with {}.", job.exit_code()),
+        },
+        next: format!(
+            "Open job {}.{} to see what it wrote.",
+            job.cluster, job.proc
+        ),
+        since: Some(job.since),
+        ..about_cluster(job.cluster, &job.batch_name, "failed")
+    });
+    explained.collect()
+}

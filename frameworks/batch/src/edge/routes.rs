@@ -1,0 +1,65 @@
+//! The routes of the batch framework, with their permissions.
+
+use allotment_framework_sdk::runtime::{Access, Audit, Leader, Routes};
+use allotment_proto::MESSAGE_LEN_MAX;
+use allotment_proto::allot::batch_server::BatchServer;
+use axum::extract::Request;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{any, get};
+use std::sync::Arc;
+use tonic::codegen::Service as _;
+
+use super::http::{nothing_here, spooled};
+use super::service::Queue;
+
+/// The methods whose calls go to the audit log even if they are allowed.
+const CHANGES: [&str; 8] = [
+    "SubmitJobs",
+    "RemoveJobs",
+    "HoldJobs",
+    "ReleaseJobs",
+    "VacateJobs",
+    "EditJobs",
+    "SetAccount",
+    "SpoolFiles",
+];
+const OTHERS: [&str; 12] = [
+    "ReserveClusters",
+    "ListClusters",
+    "ListJobs",
+    "ShowJob",
+    "ListHistory",
+    "WaitJobs",
+    "ListAccounts",
+    "ReadJobLog",
+    "FetchOutput",
+    "ReportDag",
+    "ShowDag",
+    "WhyJob",
+];
+
+pub(super) fn declare(routes: Routes<Queue>) -> Routes<Queue> {
+    let changes = CHANGES.map(|method| (method, Access::PerObject, Audit::Always));
+    let others = OTHERS.map(|method| (method, Access::PerObject, Audit::IfDenied));
+    let chirp = ("Chirp", Access::Token, Audit::IfDenied);
+    let methods = changes.into_iter().chain(others).chain([chirp]);
+    methods
+        .fold(routes, |routes, (method, access, audit)| {
+            routes.rpc(
+                &format!("/allot.v1.Batch/{method}"),
+                access,
+                audit,
+                any(grpc),
+            )
+        })
+        .route("/spool/{token}/{at}", Access::Token, get(spooled))
+        .fallback(Access::Public, any(nothing_here))
+}
+
+async fn grpc(leader: Leader<Queue>, request: Request) -> Response {
+    let mut server = BatchServer::from_arc(Arc::clone(&leader.state))
+        .max_decoding_message_size(MESSAGE_LEN_MAX)
+        .max_encoding_message_size(MESSAGE_LEN_MAX);
+    let Ok(response) = server.call(request).await;
+    response.into_response()
+}

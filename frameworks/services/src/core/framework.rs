@@ -1,0 +1,206 @@
+//! The core as a [`Framework`] of the SDK's runtime.
+
+use std::collections::BTreeMap;
+
+use allotment_framework_sdk::Event;
+use allotment_framework_sdk::runtime::{
+    self, Explanation, Framework, InputOf, KeyValue, Query, Start, StepOf,
+};
+use allotment_framework_sdk::security::{Object, Right};
+use allotment_types::{FrameworkId, Timestamp};
+use serde_json::Value;
+
+use super::answer::Answer;
+use super::id::AppId;
+use super::{Core, Effect, Input, Record, Request, Settings};
+
+impl From<Record> for KeyValue {
+    fn from(record: Record) -> Self {
+        (record.key, record.value)
+    }
+}
+
+fn own(input: InputOf<Core>) -> Option<Input> {
+    Some(match input {
+        runtime::Input::Event(event) => Input::Event(event),
+        runtime::Input::Plan(plan) => Input::Plan(plan),
+        runtime::Input::Request(id, request) => Input::Request { id, request },
+        runtime::Input::Notice(input) => input,
+        runtime::Input::Removed(_) => Input::Removed,
+        runtime::Input::Tick => Input::Tick,
+        runtime::Input::Suspects(agents) => Input::Suspects(agents),
+        _ => return None,
+    })
+}
+
+/// Whether the consequences of an input can be worked out together with those of its neighbours.
+const fn is_batched(input: &Input) -> bool {
+    matches!(
+        input,
+        Input::Event(Event::Update(_))
+            | Input::Addresses { .. }
+            | Input::Checked { .. }
+            | Input::Probed { .. }
+            | Input::Tag { .. }
+    )
+}
+
+impl Framework for Core {
+    type Settings = Settings;
+    type Stored = Vec<(String, Vec<u8>)>;
+    type Request = Request;
+    type Response = Answer;
+    type Notice = Input;
+    type Record = Record;
+    type Effect = Effect;
+
+    fn load(settings: Settings, start: Start, stored: Self::Stored) -> anyhow::Result<Self> {
+        let role = start.role;
+        Ok(Self::load(
+            Settings { role, ..settings },
+            start.seed,
+            stored,
+        )?)
+    }
+
+    fn id(&self) -> Option<&FrameworkId> {
+        self.framework()
+    }
+
+    fn step(&mut self, now: Timestamp, input: InputOf<Self>) -> StepOf<Self> {
+        Self::step_all(self, now, own(input))
+    }
+
+    fn step_all(&mut self, now: Timestamp, inputs: Vec<InputOf<Self>>) -> Vec<StepOf<Self>> {
+        let mut inputs = inputs.into_iter().filter_map(own).peekable();
+        let mut steps = Vec::new();
+        while let Some(first) = inputs.next() {
+            let continues = is_batched(&first);
+            let rest = std::iter::from_fn(|| inputs.next_if(|next| continues && is_batched(next)));
+            steps.push(Self::step_all(
+                self,
+                now,
+                std::iter::once(first).chain(rest),
+            ));
+        }
+        steps
+    }
+
+    fn next_deadline(&self) -> Option<Timestamp> {
+        Self::next_deadline(self)
+    }
+
+    fn explain(&mut self, now: Timestamp, query: &Query) -> Vec<Explanation> {
+        let is_visible = |id: &str| query.caller.can(Right::View, Object::App(id));
+        let Some(subject) = &query.subject else {
+            let body = self.attention(now).body.unwrap_or_default();
+            let apps = body["attention"].as_array().into_iter().flatten();
+            return apps
+                .map(summary)
+                .filter(|app| is_visible(&app.id))
+                .collect();
+        };
+        let id = AppId::parse(subject)
+            .ok()
+            .filter(|id| is_visible(id.as_str()));
+        let why = id.and_then(|id| Self::explain(self, now, &id).ok()?.body);
+        why.into_iter().map(in_full).collect()
+    }
+
+    /// One step can be larger than a commit, so the groups are single keys: definitions are written
+    /// before what names them, and deleted after it. The pieces of one value stay together.
+    fn group(steps: Vec<Vec<Record>>) -> Vec<Vec<Record>> {
+        let mut last: BTreeMap<String, Option<Vec<u8>>> = BTreeMap::new();
+        last.extend(steps.into_iter().flatten().map(KeyValue::from));
+        let mut records: Vec<_> = last
+            .into_iter()
+            .map(|(key, value)| Record { key, value })
+            .collect();
+        records.sort_by_key(
+            |record| match (record.key.starts_with("version/"), &record.value) {
+                (true, Some(_)) => 0,
+                (false, _) => 1,
+                (true, None) => 2,
+            },
+        );
+        let mut groups: Vec<Vec<Record>> = Vec::new();
+        for record in records {
+            match groups.last_mut().filter(|_| record.key.contains('#')) {
+                Some(group) => group.push(record),
+                None => groups.push(vec![record]),
+            }
+        }
+        groups
+    }
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+/// Of an entry of `/v2/why`.
+fn summary(app: &Value) -> Explanation {
+    let failed_task = app["lastFailedTaskId"]
+        .as_str()
+        .filter(|_| app["state"] == "failing");
+    Explanation {
+        kind: "app".to_owned(),
+        id: text(&app["id"]),
+        name: text(&app["id"]),
+        state: text(&app["state"]),
+        extent: format!("{} of {} run", app["running"], app["instances"]),
+        headline: text(&app["headline"]),
+        next: text(&app["next"]),
+        since: app["since"].as_f64(),
+        failed_task: failed_task.map(str::to_owned),
+        ..Explanation::default()
+    }
+}
+
+/// Of the response to `/v2/apps/ID/why`.
+fn in_full(why: Value) -> Explanation {
+    let id = text(&why["app"]);
+    Explanation {
+        kind: "app".to_owned(),
+        title: format!("app {id}"),
+        name: id.clone(),
+        id,
+        state: text(&why["verdict"]),
+        extent: format!("{} of {} are ready", why["ready"], why["instances"]),
+        headline: text(&why["headline"]),
+        next: text(&why["next"]),
+        lines: why["lines"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(text)
+            .collect(),
+        details: Some(why),
+        ..Explanation::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn definitions_are_written_first_and_deleted_last_and_pieces_stay_together() {
+        let record = |key: &str, is_put: bool| Record {
+            key: key.to_owned(),
+            value: is_put.then(Vec::new),
+        };
+        let steps = vec![
+            vec![record("version/a@1", true), record("deployment/1#1", true)],
+            vec![record("version/a@1", false), record("app/a", true)],
+            vec![record("deployment/1", true), record("version/a@2", true)],
+        ];
+        let expected = [
+            vec![record("version/a@2", true)],
+            vec![record("app/a", true)],
+            vec![record("deployment/1", true), record("deployment/1#1", true)],
+            vec![record("version/a@1", false)],
+        ];
+        assert_eq!(Core::group(steps), expected);
+    }
+}
