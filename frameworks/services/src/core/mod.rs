@@ -3,78 +3,22 @@
 //! [`Core::step`] takes a fact and the time and says what to make durable and what to do.
 //! It knows neither sockets nor clocks; randomness comes from a seed.
 //!
-//! - [`id`], [`app`], [`container`], [`secret`], [`constraint`]: what apps are.
-//! - [`amounts`], [`check`]: parts of apps and of pods; [`pod`]: several containers as one instance.
-//! - `admit`: rules that take more than the definition; `roles`: which offers are for whom.
-//! - [`parse`], [`json`], [`answer`], [`label`]: how they are read and refused.
-//! - [`deployment`], [`rolling`], `change`: how apps change; [`resident`]: those with data.
-//! - `supersede`: the unfinished work that a new deployment inherits.
-//! - [`group`]: groups of apps; [`dependencies`]: which start after which; `rehearsal`: what a
-//!   change would do.
-//! - [`instance`], [`health`], [`backoff`], `converge`: what is wanted against what runs.
-//! - [`place`], [`spread`], [`funnel`], `offers`: which offers are used, and why others are not.
-//! - `launch`: what leaves with an offer.
-//! - `waiting`: what the master hears of instances that wait.
-//! - [`ports`], [`container_info`], `tags`: what a task gets of its ports, its container and image.
-//! - [`absence`]: agents that will be away.
-//! - `events`: what the master reports; `probes`: what instances say of their health.
+//! - `definitions/`: what apps, pods and groups are. `deployments/`: how they change and converge.
+//! - `placement/`: offers and tasks. [`health`]: checks. `api/`: the REST API without HTTP.
 //! - `framework`: the core as the SDK's runtime drives it.
-//! - [`told`]: what others hear as it happens.
-//! - [`request`], `reads`, `writes`, `view`, `task_stats`, [`why`]: the REST API without HTTP.
-//! - [`record`]: what is durable, and how a core is loaded from it; [`history`]: earlier versions.
+//! - [`record`]: what is durable, and how a core is loaded from it.
+//!
+//! The public modules of these directories are exported here by their own names.
 
-pub mod absence;
-mod admit;
-pub mod amounts;
-pub mod answer;
-pub mod app;
-mod authorize;
-pub mod backoff;
-mod change;
-pub mod check;
-pub mod constraint;
-pub mod container;
-pub mod container_info;
-mod converge;
-pub mod dependencies;
-pub mod deployment;
-mod events;
+mod api;
+mod definitions;
+mod deployments;
 mod framework;
-pub mod funnel;
-pub mod group;
 pub mod health;
-pub mod history;
-pub mod id;
-pub mod instance;
-pub mod json;
-pub mod label;
-mod launch;
-mod offers;
-pub mod parse;
-pub mod place;
-pub mod pod;
-pub mod ports;
-mod probes;
-mod reads;
+mod placement;
 pub mod record;
-mod rehearsal;
-pub mod request;
-pub mod resident;
-mod roles;
-pub mod rolling;
-pub mod secret;
-pub mod spread;
-mod supersede;
-mod suspects;
-mod tags;
-mod task_stats;
 #[cfg(test)]
 pub(crate) mod testing;
-pub mod told;
-mod view;
-mod waiting;
-pub mod why;
-mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -85,6 +29,18 @@ use allotment_framework_sdk::api::Update;
 use allotment_framework_sdk::demand::Demands;
 use allotment_framework_sdk::{Call, Event, Extras, Plan};
 use allotment_types::{AgentId, Effects, FrameworkId, Random, Role, TaskId, Timestamp};
+
+pub use api::{answer, request, told, why};
+use api::{authorize, task_stats, view};
+pub use definitions::{
+    amounts, app, constraint, container, group, history, id, json, label, parse, pod, secret,
+};
+use deployments::change;
+pub use deployments::{backoff, dependencies, deployment, instance, resident, rolling};
+pub use health::check;
+use health::probes;
+pub use placement::{absence, container_info, funnel, place, ports, spread};
+use placement::{launch, offers, roles, waiting};
 
 use absence::Absences;
 use answer::Answer;

@@ -133,8 +133,8 @@ fn every_route_and_rpc_has_a_row() {
 
     // These match paths themselves: every literal segment in a pattern must be in some row.
     for (component, file) in [
-        ("services", "frameworks/services/src/core/request.rs"),
-        ("services", "frameworks/services/src/core/request"),
+        ("services", "frameworks/services/src/core/api/request.rs"),
+        ("services", "frameworks/services/src/core/api/request"),
         ("spark", "frameworks/spark/src/core/request.rs"),
         ("agent", "agent/src/edge/guard.rs"),
     ] {

@@ -1,0 +1,181 @@
+//! What is answered to a request, before HTTP.
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// One answer.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Answer {
+    /// The HTTP status.
+    pub status: u16,
+    /// JSON; nothing when `None`.
+    pub body: Option<Value>,
+    /// The deployment that was started: header `Marathon-Deployment-Id`.
+    pub deployment: Option<String>,
+    /// Where what was made can be read: header `Location`.
+    pub location: Option<String>,
+}
+
+impl Answer {
+    /// JSON with a status.
+    pub fn json(status: u16, body: Value) -> Self {
+        Self {
+            status,
+            body: Some(body),
+            deployment: None,
+            location: None,
+        }
+    }
+
+    /// 200 with JSON.
+    pub fn ok(body: Value) -> Self {
+        Self::json(200, body)
+    }
+
+    /// 200 with an object of one field. Unlike `json!` it does not copy the value, which may be large.
+    pub fn named(key: &str, value: impl Into<Value>) -> Self {
+        Self::ok(Value::from_iter([(key, value)]))
+    }
+
+    /// A status and nothing else.
+    pub fn empty(status: u16) -> Self {
+        Self {
+            status,
+            body: None,
+            deployment: None,
+            location: None,
+        }
+    }
+
+    /// A "no" in Marathon's form: `{"message": …}`.
+    pub fn refuse(status: u16, message: impl Into<String>) -> Self {
+        Self::json(status, json!({ "message": message.into() }))
+    }
+
+    /// 404 for an app.
+    pub fn no_app(app: &str) -> Self {
+        Self::refuse(404, format!("App '{app}' does not exist"))
+    }
+
+    /// The same with what was taken for nothing, if anything was: `warnings`, a field that Marathon
+    /// does not have and that comes only to who sent something strange.
+    #[must_use]
+    pub fn warning(mut self, warnings: &[Warning]) -> Self {
+        if let (Some(Value::Object(body)), false) = (&mut self.body, warnings.is_empty()) {
+            body.insert("warnings".to_owned(), json!(warnings));
+        }
+        self
+    }
+
+    /// What one item of several was refused with, its paths below that of the item; whatever is no
+    /// list of problems comes back.
+    pub(in crate::core) fn problems_at(self, item: &str, all: &mut Problems) -> Result<(), Self> {
+        let body = self.body.as_ref().filter(|_| self.status == 422);
+        let details = body.and_then(|body| body.get("details")?.as_array());
+        let Some(details) = details else {
+            return Err(self);
+        };
+        let is_shape = body.is_some_and(|body| body["message"] == INVALID_JSON);
+        for detail in details {
+            let path = detail.get("path").and_then(Value::as_str).unwrap_or("/");
+            let at = format!("{item}{}", path.trim_end_matches('/'));
+            let errors = detail.get("errors").and_then(Value::as_array);
+            for error in errors.into_iter().flatten().filter_map(Value::as_str) {
+                if is_shape {
+                    all.shape(at.clone(), error);
+                } else {
+                    all.rule(at.clone(), error);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// 422 for one field.
+    pub fn invalid(path: &str, error: impl Into<String>) -> Self {
+        let mut problems = Problems::default();
+        problems.rule(path, error);
+        problems.answer()
+    }
+}
+
+/// Something that was given and means nothing here.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Warning {
+    /// Where.
+    pub path: String,
+    /// What became of it.
+    pub message: String,
+}
+
+/// Everything that is wrong with a body, by path, and what is merely strange.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Problems {
+    shapes: Vec<(String, String)>,
+    rules: Vec<(String, String)>,
+    warnings: Vec<Warning>,
+}
+
+/// Marathon's message when something has the wrong type.
+const INVALID_JSON: &str = "Invalid JSON";
+
+/// More problems than these help nobody.
+const PROBLEMS_MAX: usize = 50;
+
+impl Problems {
+    /// Something has the wrong type.
+    pub fn shape(&mut self, path: impl Into<String>, error: impl Into<String>) {
+        if self.shapes.len() < PROBLEMS_MAX {
+            self.shapes.push((path.into(), error.into()));
+        }
+    }
+
+    /// Something breaks a rule or is not supported.
+    pub fn rule(&mut self, path: impl Into<String>, error: impl Into<String>) {
+        if self.rules.len() < PROBLEMS_MAX {
+            self.rules.push((path.into(), error.into()));
+        }
+    }
+
+    /// Something is ignored.
+    pub fn ignored(&mut self, path: impl Into<String>, message: impl Into<String>) {
+        if self.warnings.len() < PROBLEMS_MAX {
+            self.warnings.push(Warning {
+                path: path.into(),
+                message: message.into(),
+            });
+        }
+    }
+
+    /// What is ignored.
+    pub fn into_warnings(self) -> Vec<Warning> {
+        self.warnings
+    }
+
+    /// Nothing is wrong.
+    pub fn is_empty(&self) -> bool {
+        self.shapes.is_empty() && self.rules.is_empty()
+    }
+
+    /// 422 with all details, wrong types first. Marathon tells the types alone, and the rules when
+    /// these are right; so does its message.
+    pub fn answer(self) -> Answer {
+        let message = if self.shapes.is_empty() {
+            "Object is not valid"
+        } else {
+            INVALID_JSON
+        };
+        let mut details: Vec<(String, Vec<String>)> = Vec::new();
+        for (path, error) in self.shapes.into_iter().chain(self.rules) {
+            match details.iter_mut().find(|(p, _)| *p == path) {
+                Some((_, errors)) => errors.push(error),
+                None => details.push((path, vec![error])),
+            }
+        }
+        let details: Vec<Value> = details
+            .into_iter()
+            .map(|(path, errors)| json!({ "path": path, "errors": errors }))
+            .collect();
+        Answer::json(422, json!({ "message": message, "details": details }))
+    }
+}

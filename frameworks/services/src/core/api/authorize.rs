@@ -1,0 +1,114 @@
+//! What a caller may put into a definition: its secrets, its Unix users and its role.
+//!
+//! These rules see the complete definition, so a partial update cannot reuse what it leaves out.
+//! Permission for the app itself is checked at the edge.
+
+use allotment_framework_sdk::security::{Caller, Denied, Object, Right, teams};
+
+use crate::core::answer::Answer;
+use crate::core::app::App;
+use crate::core::{Core, secret};
+
+fn refuse(caller: &Caller, why: &Denied) -> Answer {
+    let status = if caller.name().is_some() { 403 } else { 401 };
+    Answer::refuse(status, why.to_string())
+}
+
+/// The user of each of an app's tasks, and whether that task has an image.
+fn users(app: &App) -> Vec<(Option<&str>, bool)> {
+    let named = |user: &&str| !user.is_empty();
+    let own = app.user.as_deref().filter(named);
+    let Some(pod) = &app.pod else {
+        return vec![(own, app.image().is_some())];
+    };
+    let containers = pod.containers.iter();
+    containers
+        .map(|c| (c.user.as_deref().filter(named).or(own), c.image.is_some()))
+        .collect()
+}
+
+fn check_secrets(caller: &Caller, app: &App) -> Result<(), Denied> {
+    let used = match &app.pod {
+        Some(pod) => pod.secrets(&app.env),
+        None => secret::used(app.container.as_ref(), &app.env).collect(),
+    };
+    used.into_iter().try_for_each(|(_, name)| {
+        let path = format!("/{}", app.source_of(name).trim_start_matches('/'));
+        let may = caller.may(Right::Run, Object::App(&path));
+        may.map_err(|why| Denied::because(format!("the secret {path} cannot be used: {why}")))
+    })
+}
+
+impl Core {
+    /// Whether the caller must run this app in the role of its top-level group. This holds a team
+    /// to its quota even if the group is deleted or does not enforce its role.
+    pub(in crate::core) fn is_held_to_group_role(&self, app: &App) -> bool {
+        let (Some(caller), Some(group)) = (&self.caller, app.id.top_group()) else {
+            return false;
+        };
+        caller.can(Right::Run, Object::Role(group.trim_start_matches('/')))
+            && !caller.can(Right::Run, Object::Role(self.settings.role.as_str()))
+    }
+
+    /// Checks the secrets and users of a changed definition, and gives the app its team's Unix
+    /// account where the caller may not use the one that it would otherwise have.
+    pub(in crate::core) fn authorize(
+        &self,
+        app: &mut App,
+        present: Option<&App>,
+    ) -> Result<(), Answer> {
+        app.host_user = present.and_then(|present| present.host_user.clone());
+        let Some(caller) = &self.caller else {
+            return Ok(());
+        };
+        // Scaling keeps a definition that was already authorized.
+        if present.is_some_and(|present| app.same_config(present)) {
+            return Ok(());
+        }
+        check_secrets(caller, app).map_err(|why| refuse(caller, &why))?;
+        let keeps_users = present.is_some_and(|present| users(present) == users(app));
+        let mut needs_team = keeps_users && app.host_user.is_some();
+        for (user, has_image) in users(app) {
+            match (caller.may_run_as(user.unwrap_or(&self.settings.user)), user) {
+                (Ok(()), _) => {}
+                (Err(why), Some(_)) if !has_image => return Err(refuse(caller, &why)),
+                (Err(_), _) => needs_team = true,
+            }
+        }
+        app.host_user = needs_team.then(|| teams::account(app.id.as_str()));
+        Ok(())
+    }
+}
+
+/// What decides the host account of an app's tasks, besides the app.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::core) enum Accounts {
+    /// The task's user, or else the framework's.
+    Named,
+    /// The cluster is secured, and the app's group enforces its role.
+    Team,
+    /// The cluster is not secured and the framework's user is root. As with Docker, an image's
+    /// users keep their ids on the host.
+    Root,
+}
+
+/// The host account of a task of `app`, if it is not the task's user or the framework's.
+fn host_user(
+    app: &App,
+    (user, has_image): (Option<&str>, bool),
+    accounts: Accounts,
+) -> Option<String> {
+    let is_named = user.is_some_and(|user| !user.is_empty());
+    match (&app.host_user, accounts) {
+        (Some(account), _) => (has_image || !is_named).then(|| account.clone()),
+        (None, Accounts::Named) => None,
+        (None, Accounts::Team) => (!is_named).then(|| teams::account(app.id.as_str())),
+        (None, Accounts::Root) => (has_image && is_named).then(|| "root".to_owned()),
+    }
+}
+
+/// [`host_user`] for each of an app's tasks.
+pub(in crate::core) fn host_users(app: &App, accounts: Accounts) -> Vec<Option<String>> {
+    let users = users(app).into_iter();
+    users.map(|user| host_user(app, user, accounts)).collect()
+}

@@ -1,0 +1,15 @@
+//! The REST API without HTTP.
+//!
+//! - [`request`], [`answer`]: what is asked and answered. `authorize`: permissions that depend on state.
+//! - `reads`, `writes`: the handlers. `view`, `task_stats`: Marathon's JSON.
+//! - [`why`]: explanations. [`told`]: the event stream's events.
+
+pub mod answer;
+pub(super) mod authorize;
+pub(super) mod reads;
+pub mod request;
+pub(super) mod task_stats;
+pub mod told;
+pub(super) mod view;
+pub mod why;
+pub(super) mod writes;

@@ -1,0 +1,554 @@
+//! The REST API's grammar: from method, path, query and body to a [`Request`].
+//!
+//! Pure, so that any path can be tried without HTTP. Marathon's clients are tolerated: doubled
+//! and trailing slashes, booleans in any case, bodies without a content type, unknown query
+//! parameters.
+
+mod groups;
+mod pods;
+mod query;
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value};
+
+use crate::core::answer::{Answer, Problems};
+use crate::core::id::AppId;
+use crate::core::json::{self, kind};
+pub use groups::GroupRequest;
+pub use pods::PodRequest;
+use query::percent_decode;
+pub use query::{Embed, GroupEmbed, Query};
+
+/// What is asked.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Request {
+    /// `GET /v2/apps`
+    ListApps {
+        /// Part of the command line.
+        cmd: Option<String>,
+        /// Part of the id.
+        id: Option<String>,
+        /// A label selector.
+        label: Option<String>,
+        /// What to show beside the definitions.
+        embed: Embed,
+    },
+    /// `GET /v2/apps/{group}/*`
+    GroupApps {
+        /// The group's path.
+        group: String,
+        /// What to show beside the definitions.
+        embed: Embed,
+    },
+    /// `POST /v2/apps`
+    CreateApp {
+        /// The definition.
+        body: Value,
+        /// Override locks.
+        force: bool,
+    },
+    /// `PUT` or `PATCH /v2/apps`
+    PutApps {
+        /// Definitions.
+        body: Value,
+        /// Override locks.
+        force: bool,
+        /// Keep what is not given.
+        partial: bool,
+        /// Unknown apps are an error.
+        must_exist: bool,
+    },
+    /// `GET /v2/apps/{id}`
+    GetApp {
+        /// Which app.
+        id: String,
+        /// What to show beside what always is.
+        embed: Embed,
+    },
+    /// `PUT` or `PATCH /v2/apps/{id}`
+    PutApp {
+        /// Which app.
+        id: String,
+        /// The definition.
+        body: Value,
+        /// Override locks.
+        force: bool,
+        /// Keep what is not given.
+        partial: bool,
+        /// An unknown app is an error.
+        must_exist: bool,
+    },
+    /// `DELETE /v2/apps/{id}`
+    DeleteApp {
+        /// Which app.
+        id: String,
+        /// Override locks.
+        force: bool,
+    },
+    /// `POST /v2/apps/{id}/restart`
+    Restart {
+        /// Which app.
+        id: String,
+        /// Override locks.
+        force: bool,
+    },
+    /// `GET /v2/apps/{id}/tasks`
+    AppTasks {
+        /// An app, or a group with `/*`.
+        id: String,
+    },
+    /// `DELETE /v2/apps/{id}/tasks`
+    KillAppTasks {
+        /// Which app.
+        id: String,
+        /// Only those on this host.
+        host: Option<String>,
+        /// How.
+        how: KillHow,
+    },
+    /// `DELETE /v2/apps/{id}/tasks/{task}`
+    KillTask {
+        /// Which app.
+        id: String,
+        /// Which task or instance.
+        task: String,
+        /// How.
+        how: KillHow,
+    },
+    /// `GET /v2/apps/{id}/versions`
+    Versions {
+        /// Which app.
+        id: String,
+    },
+    /// `GET /v2/apps/{id}/versions/{version}`
+    GetVersion {
+        /// Which app.
+        id: String,
+        /// Which version.
+        version: String,
+    },
+    /// `GET /v2/apps/{id}/why`
+    Why {
+        /// Which app.
+        id: String,
+    },
+    /// `GET /v2/why`
+    Attention,
+    /// `GET /v2/tasks`
+    Tasks {
+        /// `running`, `staging`; all when empty.
+        status: BTreeSet<String>,
+    },
+    /// `POST /v2/tasks/delete`
+    DeleteTasks {
+        /// Which tasks or instances.
+        ids: Vec<String>,
+        /// How.
+        how: KillHow,
+    },
+    /// `GET /v2/deployments`
+    Deployments,
+    /// `DELETE /v2/deployments/{id}`
+    CancelDeployment {
+        /// Which.
+        id: String,
+        /// Leave everything as it stands.
+        force: bool,
+    },
+    /// `GET /v2/queue`
+    Queue {
+        /// With the latest offer of each agent that was not used.
+        unused_offers: bool,
+    },
+    /// `DELETE /v2/queue/{id}/delay`
+    ResetDelay {
+        /// Which app.
+        id: String,
+    },
+    /// Whatever is below `/v2/groups`.
+    Group(GroupRequest),
+    /// Whatever is below `/v2/pods`.
+    Pod {
+        /// Which pod; `/` for all.
+        id: String,
+        /// What of it.
+        asked: PodRequest,
+    },
+    /// A change with `dryRun`: what it would do.
+    DryRun {
+        /// The change.
+        request: Box<Request>,
+        /// Tell more than its steps.
+        changes: bool,
+    },
+    /// A change on a secured cluster.
+    By {
+        /// The change.
+        request: Box<Request>,
+        /// Who asks for it.
+        caller: allotment_framework_sdk::security::Caller,
+    },
+}
+
+/// How tasks are killed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct KillHow {
+    /// Lower the number of instances.
+    pub scale: bool,
+    /// Forget the instances, so that new ones replace them.
+    pub wipe: bool,
+    /// Override locks.
+    pub force: bool,
+}
+
+impl Request {
+    /// Whether it changes anything.
+    pub fn is_write(&self) -> bool {
+        match self {
+            Self::CreateApp { .. }
+            | Self::PutApps { .. }
+            | Self::PutApp { .. }
+            | Self::DeleteApp { .. }
+            | Self::Restart { .. }
+            | Self::KillAppTasks { .. }
+            | Self::KillTask { .. }
+            | Self::DeleteTasks { .. }
+            | Self::CancelDeployment { .. }
+            | Self::ResetDelay { .. } => true,
+            Self::Pod { asked, .. } => asked.is_write(),
+            Self::Group(request) => request.is_write(),
+            Self::DryRun { request, .. } | Self::By { request, .. } => request.is_write(),
+            Self::ListApps { .. }
+            | Self::GroupApps { .. }
+            | Self::GetApp { .. }
+            | Self::AppTasks { .. }
+            | Self::Versions { .. }
+            | Self::GetVersion { .. }
+            | Self::Why { .. }
+            | Self::Tasks { .. }
+            | Self::Deployments
+            | Self::Attention
+            | Self::Queue { .. } => false,
+        }
+    }
+}
+
+/// Reads a request below `/v2`.
+///
+/// # Errors
+/// The answer when the path, the method, the query or the body is not understood.
+pub fn read(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Request, Answer> {
+    let request = read_whole(method, path, query, body)?;
+    let query = Query::parse(query);
+    let is_of_groups = matches!(request, Request::Group(_));
+    let changes_apps = matches!(
+        request,
+        Request::CreateApp { .. }
+            | Request::PutApp { .. }
+            | Request::PutApps { .. }
+            | Request::DeleteApp { .. }
+            | Request::Restart { .. }
+    ) || matches!(&request, Request::Pod { asked, .. } if asked.deploys());
+    if !(is_of_groups && request.is_write() || changes_apps) || !query.flag("dryRun", false)? {
+        return Ok(request);
+    }
+    // Marathon knows it for groups, and answers with the steps alone.
+    let changes = !is_of_groups || query.all("embed").any(|part| part == "changes");
+    let request = Box::new(request);
+    Ok(Request::DryRun { request, changes })
+}
+
+fn read_whole(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Request, Answer> {
+    let no_route = || {
+        let shown: String = path.chars().take(200).collect();
+        Answer::refuse(
+            404,
+            format!("there is nothing at {shown}; see docs/services.md for what is served"),
+        )
+    };
+    let decoded = percent_decode(path).ok_or_else(no_route)?;
+    let parts: Vec<&str> = decoded.split('/').filter(|part| !part.is_empty()).collect();
+    let query = Query::parse(query);
+    let force = || query.flag("force", false);
+    let not_allowed = || {
+        Answer::refuse(
+            405,
+            format!("{method} is not possible at {path}; see docs/services.md"),
+        )
+    };
+    let (area, rest) = match parts.as_slice() {
+        ["v2", area, rest @ ..] => (*area, rest),
+        _ => return Err(no_route()),
+    };
+    match (area, rest, method) {
+        ("apps", [], "GET") => Ok(Request::ListApps {
+            cmd: query.get("cmd"),
+            id: query.get("id"),
+            label: query.get("label"),
+            embed: query.embed(),
+        }),
+        ("apps", [], "POST") => Ok(Request::CreateApp {
+            body: json::read(body)?,
+            force: force()?,
+        }),
+        ("apps", [], "PUT" | "PATCH") => Ok(Request::PutApps {
+            body: json::read(body)?,
+            force: force()?,
+            partial: method == "PATCH" || query.flag("partialUpdate", true)?,
+            must_exist: method == "PATCH",
+        }),
+        ("apps", [], _) => Err(not_allowed()),
+        ("apps", rest, _) => read_app(method, rest, &query, body)?.ok_or_else(not_allowed),
+        ("tasks", [], "GET") => Ok(Request::Tasks {
+            status: query
+                .all("status")
+                .chain(query.all("status[]"))
+                .map(str::to_owned)
+                .collect(),
+        }),
+        ("tasks", ["delete"], "POST") => Ok(Request::DeleteTasks {
+            ids: read_ids(&json::read(body)?)?,
+            how: query.how()?,
+        }),
+        ("why", [], "GET") => Ok(Request::Attention),
+        ("deployments", [], "GET") => Ok(Request::Deployments),
+        ("deployments", [id], "DELETE") => Ok(Request::CancelDeployment {
+            id: (*id).to_owned(),
+            force: force()?,
+        }),
+        ("queue", [], "GET") => Ok(Request::Queue {
+            unused_offers: query.all("embed").any(|part| part == "lastUnusedOffers"),
+        }),
+        ("queue", [app @ .., "delay"], "DELETE") if !app.is_empty() => {
+            Ok(Request::ResetDelay { id: path_of(app) })
+        }
+        ("tasks" | "deployments" | "queue" | "why", [], _)
+        | ("tasks", ["delete"], _)
+        | ("deployments", [_], _) => Err(not_allowed()),
+        ("groups", rest, _) => groups::read(method, rest, &query, body)?
+            .map(Request::Group)
+            .ok_or_else(not_allowed),
+        ("pods", rest, _) => pods::read(method, rest, &query, body)?.ok_or_else(not_allowed),
+        ("events" | "plugins", [], _) => Err(not_allowed()),
+        ("plugins", ..) => Err(Answer::refuse(
+            404,
+            "No plugin with this pluginId: there are none",
+        )),
+        ("artifacts" | "eventSubscriptions", ..) => Err(Answer::refuse(
+            404,
+            format!("/v2/{area} left Marathon with 1.5; use fetch and /v2/events"),
+        )),
+        _ => Err(no_route()),
+    }
+}
+
+fn path_of(parts: &[&str]) -> String {
+    format!("/{}", parts.join("/"))
+}
+
+/// Requests below `/v2/apps/…`; `None` when the method does not go with the path.
+fn read_app(
+    method: &str,
+    rest: &[&str],
+    query: &Query,
+    body: &[u8],
+) -> Result<Option<Request>, Answer> {
+    let force = || query.flag("force", false);
+    Ok(Some(match (method, rest) {
+        ("GET", [app @ .., "tasks"]) if !app.is_empty() => Request::AppTasks { id: path_of(app) },
+        ("DELETE", [app @ .., "tasks"]) if !app.is_empty() => Request::KillAppTasks {
+            id: path_of(app),
+            host: query.get("host"),
+            how: query.how()?,
+        },
+        ("DELETE", [app @ .., "tasks", task]) if !app.is_empty() => Request::KillTask {
+            id: path_of(app),
+            task: (*task).to_owned(),
+            how: query.how()?,
+        },
+        ("GET", [app @ .., "versions"]) if !app.is_empty() => {
+            Request::Versions { id: path_of(app) }
+        }
+        ("GET", [app @ .., "versions", version]) if !app.is_empty() => Request::GetVersion {
+            id: path_of(app),
+            version: (*version).to_owned(),
+        },
+        ("GET", [app @ .., "why"]) if !app.is_empty() => Request::Why { id: path_of(app) },
+        ("POST", [app @ .., "restart"]) if !app.is_empty() => Request::Restart {
+            id: path_of(app),
+            force: force()?,
+        },
+        (_, [app @ .., "tasks" | "versions" | "restart"]) if !app.is_empty() => return Ok(None),
+        ("GET", [group @ .., "*"]) => Request::GroupApps {
+            group: path_of(group),
+            embed: query.embed(),
+        },
+        ("GET", app) => Request::GetApp {
+            id: path_of(app),
+            embed: query.embed(),
+        },
+        ("PUT" | "PATCH", app) => Request::PutApp {
+            id: path_of(app),
+            body: json::read(body)?,
+            force: force()?,
+            partial: method == "PATCH" || query.flag("partialUpdate", true)?,
+            must_exist: method == "PATCH",
+        },
+        // Marathon's default here is true: whoever deletes an app does not care what changes it.
+        ("DELETE", app) => Request::DeleteApp {
+            id: path_of(app),
+            force: query.flag("force", true)?,
+        },
+        _ => return Ok(None),
+    }))
+}
+
+fn read_ids(body: &Value) -> Result<Vec<String>, Answer> {
+    let mut problems = Problems::default();
+    let ids = json::Fields::of("", body, &mut problems).and_then(|mut fields| {
+        let ids = fields.texts("ids", &mut problems);
+        fields.finish(&mut problems);
+        ids
+    });
+    if !problems.is_empty() {
+        return Err(problems.answer());
+    }
+    let ids = ids.unwrap_or_default();
+    let strange = |id: &&String| {
+        crate::core::id::InstanceId::of_task(id).is_none()
+            && crate::core::id::InstanceId::parse(id).is_none()
+    };
+    match ids.iter().find(strange) {
+        Some(id) => {
+            let shown: String = id.chars().take(100).collect();
+            Err(Answer::refuse(
+                400,
+                format!("{shown:?} is no task id of this framework"),
+            ))
+        }
+        None => Ok(ids),
+    }
+}
+
+/// The id of an app in a path; a malformed one names no app.
+pub(in crate::core) fn app_id(text: &str) -> Result<AppId, Answer> {
+    AppId::parse(text).map_err(|_| Answer::no_app(text))
+}
+
+/// The objects of a body that is an array of them, or one.
+pub(in crate::core) fn objects(body: &Value) -> Result<Vec<&Map<String, Value>>, Answer> {
+    let mut problems = Problems::default();
+    let items = match body {
+        Value::Array(items) => items.as_slice(),
+        other => {
+            problems.shape(
+                "/",
+                format!("expected an array of apps, got {}", kind(other)),
+            );
+            return Err(problems.answer());
+        }
+    };
+    let mut maps = Vec::new();
+    for (i, item) in items.iter().enumerate() {
+        match item {
+            Value::Object(map) => maps.push(map),
+            other => problems.shape(
+                format!("/({i})"),
+                format!("expected an object, got {}", kind(other)),
+            ),
+        }
+    }
+    if problems.is_empty() {
+        Ok(maps)
+    } else {
+        Err(problems.answer())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn get(path: &str, query: &str) -> Result<Request, Answer> {
+        read("GET", path, query, b"")
+    }
+
+    #[test]
+    fn slashes_may_be_doubled_and_trail() {
+        let plain = get("/v2/apps/shop/web", "").unwrap();
+        assert_eq!(get("/v2/apps//shop/web/", "").unwrap(), plain);
+        assert_eq!(get("//v2//apps//shop%2Fweb", "").unwrap(), plain);
+        assert!(
+            matches!(get("/v2/apps/", "embed=apps.tasks"), Ok(Request::ListApps { embed, .. }) if embed.tasks)
+        );
+    }
+
+    #[test]
+    fn booleans_are_read_in_any_case() {
+        let kill = |query: &str| read("DELETE", "/v2/apps/a/tasks", query, b"");
+        let how = |query: &str| match kill(query) {
+            Ok(Request::KillAppTasks { how, .. }) => how,
+            other => panic!("{other:?}"),
+        };
+        assert!(how("scale=True&wipe=False").scale);
+        assert!(how("wipe=TRUE").wipe);
+        assert_eq!(kill("scale=true&wipe=true").unwrap_err().status, 400);
+        assert_eq!(kill("scale=maybe").unwrap_err().status, 400);
+    }
+
+    #[test]
+    fn what_is_not_there_is_404_and_a_wrong_method_405() {
+        for path in [
+            "/",
+            "/v1/apps",
+            "/v2",
+            "/v2/nothing",
+            "/v2/plugins/none",
+            "/v2/apps/%zz",
+            "/v2/%",
+        ] {
+            assert_eq!(get(path, "").unwrap_err().status, 404, "{path}");
+        }
+        for (method, path) in [
+            ("DELETE", "/v2/apps"),
+            ("PUT", "/v2/queue"),
+            ("POST", "/v2/apps/a"),
+            ("PUT", "/v2/apps/a/tasks"),
+        ] {
+            assert_eq!(
+                read(method, path, "", b"{}").unwrap_err().status,
+                405,
+                "{method} {path}"
+            );
+        }
+    }
+
+    #[test]
+    fn deleting_an_app_overrides_locks_unless_told_otherwise() {
+        let force = |query: &str| match read("DELETE", "/v2/apps/a", query, b"") {
+            Ok(Request::DeleteApp { force, .. }) => force,
+            other => panic!("{other:?}"),
+        };
+        assert!(force(""));
+        assert!(!force("force=False"));
+    }
+
+    #[test]
+    fn task_ids_that_nobody_made_are_refused() {
+        let body = br#"{"ids":["x y"]}"#;
+        assert_eq!(
+            read("POST", "/v2/tasks/delete", "", body)
+                .unwrap_err()
+                .status,
+            400
+        );
+        let body = br#"{"ids":[1]}"#;
+        assert_eq!(
+            read("POST", "/v2/tasks/delete", "", body)
+                .unwrap_err()
+                .status,
+            422
+        );
+    }
+}

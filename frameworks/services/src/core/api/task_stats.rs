@@ -1,0 +1,78 @@
+//! `embed=taskStats`: how many tasks of an app there are and how old, by their versions.
+
+use allotment_framework_sdk::api::TaskState;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::core::Core;
+use crate::core::app::App;
+use crate::core::instance::{Instance, Task};
+
+/// Tasks by how they do.
+#[derive(Debug, Default, Serialize)]
+pub(in crate::core) struct Counts {
+    pub(in crate::core) staged: u32,
+    pub(in crate::core) running: u32,
+    pub(in crate::core) healthy: u32,
+    pub(in crate::core) unhealthy: u32,
+}
+
+impl Counts {
+    pub(in crate::core) fn of<'a>(tasks: impl Iterator<Item = &'a Task>) -> Self {
+        let mut counts = Self::default();
+        for task in tasks {
+            match task.state {
+                TaskState::TaskStaging | TaskState::TaskStarting => counts.staged += 1,
+                TaskState::TaskRunning => {
+                    counts.running += 1;
+                    counts.healthy += u32::from(!task.health.is_empty() && task.all_alive());
+                    counts.unhealthy += u32::from(task.failed_check().is_some());
+                }
+                _ => {}
+            }
+        }
+        counts
+    }
+}
+
+impl Core {
+    pub(in crate::core) fn task_stats(&self, app: &App) -> Value {
+        let info = app.version_info;
+        let of = |which: &dyn Fn(&Instance) -> bool| {
+            let tasks = || {
+                self.fleet(&app.id)
+                    .filter(|i| which(i))
+                    .filter_map(|i| i.task.as_ref())
+            };
+            tasks().next()?;
+            let mut stats = json!({ "counts": Counts::of(tasks()) });
+            let mut ages: Vec<f64> = tasks()
+                .filter_map(|task| Some(self.now.since(task.started_at?).as_secs_f64()))
+                .collect();
+            ages.sort_by(f64::total_cmp);
+            if let Some(median) = ages.get(ages.len() / 2) {
+                let average = ages.iter().sum::<f64>() / ages.len() as f64;
+                stats["lifeTime"] = json!({ "averageSeconds": average, "medianSeconds": median });
+            }
+            Some(json!({ "stats": stats }))
+        };
+        let all = [
+            (
+                "startedAfterLastScaling",
+                of(&|i| i.app.version >= info.last_scaling_at),
+            ),
+            (
+                "withLatestConfig",
+                of(&|i| i.config() == info.last_config_change_at),
+            ),
+            (
+                "withOutdatedConfig",
+                of(&|i| i.config() != info.last_config_change_at),
+            ),
+            ("totalSummary", of(&|_| true)),
+        ];
+        all.into_iter()
+            .filter_map(|(key, stats)| Some((key, stats?)))
+            .collect()
+    }
+}

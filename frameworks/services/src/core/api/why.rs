@@ -1,0 +1,616 @@
+//! Why an app does not run as it should, as sentences and numbers.
+//!
+//! An app that waits is held against every agent twice: against what the agent has in all (does
+//! it fit any agent at all?) and against what is free there (does it fit now?). The nearest
+//! agent is the one that lacks fewest kinds of resources, then the smallest part of what is
+//! asked, then the first by id.
+
+mod attention;
+mod brief;
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_types::{Fixed, Lot, Name, Resources, Shortfall, Timestamp, Value as Amount};
+use serde_json::{Value, json};
+
+use crate::core::answer::Answer;
+use crate::core::app::App;
+use crate::core::constraint::{Peers, Place};
+use crate::core::id::{AppId, iso};
+use crate::core::instance::{Goal, Instance};
+use crate::core::place::{self, usable_ports};
+use crate::core::ports;
+use crate::core::record::LAUNCH_STORED_MAX;
+use crate::core::spread::Spread;
+use crate::core::{Core, Link};
+pub(in crate::core) use attention::Crashes;
+pub(in crate::core) use brief::Brief;
+
+/// What an agent has and what of it is free.
+#[derive(Debug, Clone, PartialEq)]
+pub struct AgentRoom {
+    /// Its id.
+    pub id: String,
+    /// Its host name.
+    pub hostname: String,
+    /// It takes part in allocation.
+    pub active: bool,
+    /// What constraints see of it.
+    pub place: Place,
+    /// Everything it has.
+    pub total: Resources,
+    /// What nobody uses and what is only offered.
+    pub free: Resources,
+}
+
+/// What an agent lacks for one more instance.
+#[derive(Debug, Clone, PartialEq)]
+struct Lack {
+    shortfalls: Vec<Shortfall>,
+    constraint: Option<String>,
+}
+
+impl Lack {
+    fn of(app: &App, room: &AgentRoom, held: &Resources, peers: &Peers<'_>) -> Self {
+        let mut shortfalls = held.flattened().shortfalls(&app.scalars());
+        let usable = usable_ports(&held.ports());
+        let wanted = ports::count(app);
+        let required = ports::required(app);
+        if !usable.contains(&required) {
+            shortfalls.push(Shortfall {
+                lot: Lot::PLAIN,
+                name: Name::PORTS,
+                asked: Amount::Ranges(required),
+                held: Some(Amount::Ranges(usable))
+                    .filter(|p| *p != Amount::Ranges(Default::default())),
+            });
+        } else if usable.count() < wanted {
+            shortfalls.push(Shortfall {
+                lot: Lot::PLAIN,
+                name: Name::from("number of ports"),
+                asked: Amount::Scalar(Fixed::units(wanted)),
+                held: Some(Amount::Scalar(Fixed::units(usable.count()))),
+            });
+        }
+        let judged = app.constraints.iter().map(|c| c.judge(&room.place, peers));
+        Self {
+            shortfalls,
+            constraint: judged.filter_map(Result::err).next(),
+        }
+    }
+
+    fn is_none(&self) -> bool {
+        self.shortfalls.is_empty() && self.constraint.is_none()
+    }
+
+    fn is_ports_alone(&self) -> bool {
+        let ports = |lack: &Shortfall| matches!(lack.asked, Amount::Ranges(_));
+        !self.shortfalls.is_empty() && self.shortfalls.iter().all(ports)
+    }
+
+    /// Kinds that lack, then thousandths of what is asked that lack in all.
+    fn distance(&self) -> (usize, u64) {
+        let part = |s: &Shortfall| match (&s.asked, &s.held) {
+            (Amount::Scalar(asked), Some(Amount::Scalar(held))) => {
+                let missing = asked.saturating_sub(*held).thousandths();
+                missing
+                    .saturating_mul(1000)
+                    .checked_div(asked.thousandths())
+                    .unwrap_or(0)
+            }
+            _ => 1000,
+        };
+        let kinds = self.shortfalls.len() + usize::from(self.constraint.is_some());
+        (kinds, self.shortfalls.iter().map(part).sum())
+    }
+
+    fn text(&self) -> String {
+        let mut parts: Vec<String> = self.shortfalls.iter().map(Shortfall::to_string).collect();
+        parts.extend(self.constraint.clone());
+        parts.join("; ")
+    }
+
+    fn json(&self, room: &AgentRoom) -> Value {
+        let lacks: Vec<Value> = self
+            .shortfalls
+            .iter()
+            .map(|s| {
+                json!({
+                    "resource": s.name.as_str(),
+                    "asked": amount(&s.asked),
+                    "held": s.held.as_ref().map_or_else(|| json!(0), amount),
+                    "unit": s.name.unit().trim(),
+                })
+            })
+            .collect();
+        json!({
+            "agent": room.id,
+            "hostname": room.hostname,
+            "lacks": lacks,
+            "constraint": self.constraint,
+            "free": room.free.to_string(),
+            "total": room.total.to_string(),
+        })
+    }
+}
+
+fn amount(value: &Amount) -> Value {
+    match value {
+        Amount::Scalar(number) => json!(number.as_f64()),
+        other => json!(other.to_string()),
+    }
+}
+
+impl Core {
+    /// Why an app is as it is.
+    ///
+    /// # Errors
+    /// 404 when it does not exist.
+    pub(in crate::core) fn explain(&self, now: Timestamp, id: &AppId) -> Result<Answer, Answer> {
+        let state = self
+            .apps
+            .get(id)
+            .ok_or_else(|| Answer::no_app(id.as_str()))?;
+        let app = &state.spec;
+        let count = |test: &dyn Fn(&Instance) -> bool| self.fleet(id).filter(|i| test(i)).count();
+        let ready = count(&|i| self.is_known_ready(i));
+        let n_suspect = self.suspect_tasks(id).len();
+        let waiting = count(&|i| i.task.is_none());
+        let dying = count(&|i| i.goal == Goal::Stop);
+        let mut lines = vec![format!(
+            "{id} wants {} instances: {ready} run as they should, {waiting} wait for an offer, \
+             {} are on their way",
+            app.instances,
+            self.fleet(id)
+                .count()
+                .saturating_sub(ready + waiting + n_suspect)
+        )];
+        let mut verdict = if waiting > 0 { "waiting" } else { "running" };
+        let (mut nearest, mut no_room) = (Value::Null, None);
+        if let Some(before) = self.held.get(id) {
+            verdict = "waiting";
+            lines.push(self.explain_held(id, before.is_some()));
+        } else if app.instances == 0 {
+            verdict = "suspended";
+            lines.push("it is scaled to 0; scale it up to run it".to_owned());
+        } else if waiting > 0 {
+            lines.push(format!("each instance asks {}", asked(app)));
+            if let Some(until) = state.backoff.until(now) {
+                verdict = "delayed";
+                lines.push(format!(
+                    "its tasks ended {} times in a row; the next launch is tried in {:.1} s",
+                    state.backoff.failures(),
+                    until.since(now).as_secs_f64()
+                ));
+            }
+            if self.stored >= LAUNCH_STORED_MAX {
+                lines.push(
+                    "the masters' store is full, and every instance takes some of it; remove apps \
+                     or lower instances"
+                        .to_owned(),
+                );
+            }
+            if let Link::Away { reason } = &self.link {
+                verdict = "disconnected";
+                lines.push(format!(
+                    "no master is reachable at {}: {reason}",
+                    self.settings.master
+                ));
+            } else if state.asks_tag.is_some() {
+                verdict = "starting";
+                let image = app.image().unwrap_or_default();
+                lines.push(format!("a registry is asked which image {image} is now"));
+            } else if verdict == "waiting" {
+                (verdict, nearest, no_room) = self.explain_room(app, &mut lines);
+            }
+        }
+        if let Some(suspects) = self.explain_suspects(id) {
+            if verdict == "running" {
+                verdict = "suspect";
+            }
+            lines.push(format!(
+                "{suspects}; `allot node list` shows when the master gives up"
+            ));
+        }
+        if let Some(failure) = &state.last_failure {
+            lines.push(format!(
+                "the latest failure: {} on {} at {}{}{}",
+                failure.state,
+                failure.host,
+                failure.timestamp,
+                if failure.message.is_empty() { "" } else { ": " },
+                failure.message
+            ));
+        }
+        self.explain_homes(id, &mut lines);
+        if self.explain_starts(id, &mut lines) && verdict == "running" {
+            verdict = "starting";
+        }
+        self.explain_health(id, &mut lines);
+        if dying > 0 {
+            lines.push(format!("{dying} instances are being killed"));
+        }
+        for deployment in self.deployments.values().filter(|d| d.locks(id)) {
+            lines.push(format!(
+                "deployment {} is at step {} of {}",
+                deployment.id,
+                deployment.step + 1,
+                deployment.steps.len()
+            ));
+        }
+        let brief = self.brief(now, state, no_room);
+        Ok(Answer::ok(json!({
+            "app": id,
+            "headline": brief.headline,
+            "next": brief.next,
+            "verdict": verdict,
+            "lines": lines,
+            "instances": app.instances,
+            "ready": ready,
+            "waiting": waiting,
+            "asked": asked(app),
+            "nearest": nearest,
+            "processedOffersSummary": state.funnel.summary(),
+        })))
+    }
+
+    /// What an app waits for that is deployed after others.
+    fn explain_held(&self, id: &AppId, runs: bool) -> String {
+        let mut all = self.deployments.values();
+        let deployment = all.find(|deployment| deployment.locks(id));
+        let first = deployment.into_iter().flat_map(|d| d.current());
+        let first: Vec<&str> = first.map(|a| a.app.as_str()).take(NAMES_MAX).collect();
+        format!(
+            "it {} once what it depends on runs as it should; {} come first",
+            if runs { "changes" } else { "starts" },
+            first.join(", ")
+        )
+    }
+
+    /// Holds a waiting app against every agent: the verdict, the nearest agent, and what stands in
+    /// the way if anything does.
+    fn explain_room(
+        &self,
+        app: &App,
+        lines: &mut Vec<String>,
+    ) -> (&'static str, Value, Option<Brief>) {
+        let Some(rooms) = &self.rooms else {
+            lines.push("the master did not say what its agents have; try again".to_owned());
+            return ("waiting", Value::Null, None);
+        };
+        let active: Vec<&AgentRoom> = rooms.iter().filter(|room| room.active).collect();
+        if active.is_empty() {
+            lines.push(match rooms.len() {
+                0 => "no agent is registered with the master; start one with `allot agent`"
+                    .to_owned(),
+                n => format!(
+                    "none of the {n} agents of the cluster can be used: they are out of reach, \
+                     deactivated, drained or out of disk space; `allot node list` tells which"
+                ),
+            });
+            let brief = Brief::new(
+                "no agent can take tasks",
+                "start one with `allot agent`, or bring one back",
+            );
+            return ("no-agents", Value::Null, Some(brief));
+        }
+        let open = match self.open_to(app, &active) {
+            Ok(open) => open,
+            Err((cause, next)) => {
+                lines.push(format!("it {cause}; {next}"));
+                return ("fits-no-agent", Value::Null, Some(Brief::new(cause, next)));
+            }
+        };
+        let active: Vec<&AgentRoom> = open.iter().map(AsRef::as_ref).collect();
+        let lonely = Peers::default();
+        let suits = |room: &&AgentRoom| place::suits(app, &room.place, &lonely);
+        let suited: Vec<&AgentRoom> = active.iter().copied().filter(suits).collect();
+        if suited.is_empty() {
+            lines.extend(unsuited(app, &active));
+            lines.push(
+                "change the constraint, or add an agent with what it asks for (`--attributes`)"
+                    .to_owned(),
+            );
+            let nearest = closest(&active, |room| Lack::of(app, room, &room.total, &lonely));
+            let nearest = nearest.map_or(Value::Null, |(lack, room)| lack.json(room));
+            return (
+                "fits-no-agent",
+                nearest,
+                Some(Brief::unsuited(app, &active)),
+            );
+        }
+        let agents = match (suited.len(), active.len()) {
+            (1, 1) => "the only agent".to_owned(),
+            (n, all) if n == all => format!("all {n} agents"),
+            (n, all) => format!("the {n} of {all} agents that its constraints allow"),
+        };
+        if let Some((lack, room)) =
+            closest(&suited, |room| Lack::of(app, room, &room.total, &lonely))
+            && !lack.is_none()
+        {
+            lines.push(format!(
+                "it fits no agent, not even an empty one ({agents} looked at); the nearest is {} \
+                 ({}), which has in all: {}",
+                room.hostname,
+                room.id,
+                lack.text()
+            ));
+            let next = if lack.is_ports_alone() {
+                "ask for ports that agents have (without requirePorts any will do), or add an \
+                 agent with these (`--resources`)"
+                    .to_owned()
+            } else {
+                "shrink what the app asks, or add a larger agent".to_owned()
+            };
+            let brief = Brief::too_large(&lack, &next);
+            lines.push(next);
+            return ("fits-no-agent", lack.json(room), Some(brief));
+        }
+        let peers = self.peers_now(app, &suited);
+        let found = closest(&suited, |room| {
+            let mut lack = Lack::of(app, room, &room.free, &peers);
+            lack.constraint = self.absence_of(room).or(lack.constraint);
+            lack
+        });
+        // The master also knows of quotas, reservations, preemption and where volumes are.
+        let reason = self
+            .wait_reason(app.id.as_str())
+            .filter(|reason| reason.kind != "no-agent" || app.is_resident());
+        if let Some((reason, (lack, room))) = reason.zip(found.as_ref())
+            && (lack.is_none() || app.is_resident() || reason.kind != "occupied")
+        {
+            let has_data = self
+                .fleet(&app.id)
+                .any(|i| i.task.is_none() && i.home.is_some());
+            let (cause, advice) = match reason.kind.as_str() {
+                "no-agent" if has_data => (
+                    "the agent with its persistent volumes is unavailable or excluded by its constraints",
+                    "bring that agent back, or relax the constraints",
+                ),
+                "occupied" | "too-large" if has_data => (
+                    "the agent with its persistent volumes has no room for it",
+                    "stop other apps on that agent, or request less",
+                ),
+                _ => (reason.cause.as_str(), reason.advice.as_str()),
+            };
+            lines.extend([cause.to_owned(), advice.to_owned()]);
+            let verdict = if reason.kind == "too-large" {
+                "fits-no-agent"
+            } else {
+                "fits-not-now"
+            };
+            return (verdict, lack.json(room), Some(Brief::new(cause, advice)));
+        }
+        match found {
+            Some((lack, room)) if !lack.is_none() => {
+                lines.push(format!(
+                    "it would fit an empty agent but fits none now ({agents} looked at); the \
+                     nearest is {} ({}), where of what is free: {}",
+                    room.hostname,
+                    room.id,
+                    lack.text()
+                ));
+                let next = self.way_out(app, &lack);
+                let brief = Brief::no_room(&lack, &next);
+                lines.push(next);
+                ("fits-not-now", lack.json(room), Some(brief))
+            }
+            Some((lack, room)) => {
+                lines.push(format!(
+                    "it fits {} ({}) now and waits for the master to offer it; `allot why {}` \
+                     tells why it does not, should this last",
+                    room.hostname, room.id, self.settings.name
+                ));
+                ("waiting-for-offer", lack.json(room), None)
+            }
+            None => ("waiting", Value::Null, None),
+        }
+    }
+
+    /// What agents have for an app, by its role and region; or why they have nothing, and what to do.
+    fn open_to<'a>(
+        &self,
+        app: &App,
+        rooms: &[&'a AgentRoom],
+    ) -> Result<Vec<Cow<'a, AgentRoom>>, (String, &'static str)> {
+        let role = self.role_of(app);
+        if let Some(said) = self.roles.refusal(&role) {
+            return Err((
+                format!("gets no offers in role {role}: {said}"),
+                "give the framework the right to run in that role, and restart the app",
+            ));
+        }
+        let part = |all: &Resources| {
+            place::accepted(app, all)
+                .filter(|_, lot| lot.is_open_to(&role) && lot.volume().is_none())
+        };
+        let near = rooms
+            .iter()
+            .filter(|room| !self.is_abroad(app, &room.place));
+        let open: Vec<_> = near
+            .map(|&room| match (part(&room.total), part(&room.free)) {
+                (total, free) if total == room.total && free == room.free => Cow::Borrowed(room),
+                (total, free) => Cow::Owned(AgentRoom {
+                    total,
+                    free,
+                    ..room.clone()
+                }),
+            })
+            .collect();
+        if open.is_empty() {
+            let home = self.region.as_deref().unwrap_or_default();
+            return Err((
+                format!("stays in the master's region {home}, and no agent is there"),
+                "name another region in a constraint on @region",
+            ));
+        }
+        let accepted = app.accepted_resource_roles.as_ref();
+        if accepted.is_some_and(|roles| roles.iter().all(|role| role != "*"))
+            && open.iter().all(|room| room.total.is_empty())
+        {
+            return Err((
+                format!("accepts only resources reserved for role {role}, and none are"),
+                "add \"*\" to acceptedResourceRoles, or reserve some",
+            ));
+        }
+        Ok(open)
+    }
+
+    /// The other instances, for an app that could go to any of `rooms`.
+    fn peers_now(&self, app: &App, rooms: &[&AgentRoom]) -> Peers<'_> {
+        let mut peers = self.peers(app);
+        let could = rooms.iter().filter(|room| {
+            place::fits(app, &room.free, &room.place, &peers).is_ok()
+                && self.absence_of(room).is_none()
+        });
+        let rivals = could.map(|room| &room.place).collect();
+        peers.spread = Spread::new(&app.constraints, &peers.places, rivals, false);
+        peers
+    }
+
+    fn absence_of(&self, room: &AgentRoom) -> Option<String> {
+        let start = self.absences.window(&room.id.parse().ok()?)?.start;
+        Some(format!(
+            "the agent is planned to be away from {}",
+            iso(start)
+        ))
+    }
+
+    /// What ends the wait of an app that fits nowhere now.
+    fn way_out(&self, app: &App, lack: &Lack) -> String {
+        let strategy = &app.upgrade_strategy;
+        if lack.shortfalls.is_empty() {
+            "it starts when its constraints allow it, on an agent that is added or left by \
+             others; or change them, or lower the number of instances"
+                .to_owned()
+        } else if self.is_restarting(&app.id) && strategy.healthy_min(app.instances) > 0 {
+            format!(
+                "the instances that it replaces keep their room until others run \
+                 (minimumHealthCapacity is {}); lower that, or add an agent",
+                strategy.minimum_health_capacity
+            )
+        } else {
+            "it starts as soon as enough is given back; or add an agent, or shrink it".to_owned()
+        }
+    }
+
+    /// Tells which agents resident instances wait for.
+    fn explain_homes(&self, id: &AppId, lines: &mut Vec<String>) {
+        let waiting = self.fleet(id).filter(|i| i.task.is_none());
+        let homes = waiting.filter_map(|i| {
+            let agent = &i.home.as_ref()?.agent;
+            Some(format!(
+                "{} has its data on {agent} and starts there alone",
+                i.id
+            ))
+        });
+        lines.extend(homes.take(5));
+    }
+
+    /// Tells what starting tasks wait for, if any says so.
+    fn explain_starts(&self, id: &AppId, lines: &mut Vec<String>) -> bool {
+        let tasks = self.fleet(id).filter_map(|i| i.task.as_ref());
+        let starts = tasks.filter_map(|task| {
+            let said = task.waits_for.as_ref()?;
+            Some(format!("{} on {} starts: {said}", task.id, task.host))
+        });
+        let before = lines.len();
+        lines.extend(starts.take(5));
+        lines.len() > before
+    }
+
+    fn explain_health(&self, id: &AppId, lines: &mut Vec<String>) {
+        let sick = self.fleet(id).filter_map(|instance| {
+            let task = instance.task.as_ref()?;
+            let mut checks = task.health.iter().chain(&task.readiness);
+            let check = checks.find(|check| !check.alive)?;
+            let cause = check.last_failure_cause.as_deref()?;
+            Some(format!(
+                "{} on {} is not healthy or not ready: {cause}",
+                task.id, task.host
+            ))
+        });
+        lines.extend(sick.take(5));
+    }
+}
+
+/// The room that lacks least, and what it lacks.
+fn closest<'a>(
+    rooms: &[&'a AgentRoom],
+    lack: impl Fn(&AgentRoom) -> Lack,
+) -> Option<(Lack, &'a AgentRoom)> {
+    let judged = rooms.iter().map(|room| (lack(room), *room));
+    judged.min_by(|(a, x), (b, y)| a.distance().cmp(&b.distance()).then(x.id.cmp(&y.id)))
+}
+
+/// Apps that are named as those that come first.
+const NAMES_MAX: usize = 5;
+
+/// Values of a field that are told; more help nobody.
+const VALUES_MAX: usize = 10;
+
+/// Which constraints no agent satisfies, and what there is instead.
+fn unsuited(app: &App, rooms: &[&AgentRoom]) -> Vec<String> {
+    let lonely = Peers::default();
+    let unmet = app.constraints.iter().filter(|constraint| {
+        let mut rooms = rooms.iter();
+        !rooms.any(|room| constraint.judge(&room.place, &lonely).is_ok())
+    });
+    let mut lines: Vec<String> = unmet
+        .map(|constraint| {
+            let field = &constraint.field;
+            let mut values: BTreeMap<&str, u32> = BTreeMap::new();
+            for value in rooms.iter().filter_map(|room| room.place.get(field)) {
+                *values.entry(value).or_insert(0) += 1;
+            }
+            let n_more = values.len().saturating_sub(VALUES_MAX);
+            let mut there: Vec<String> = values
+                .iter()
+                .take(VALUES_MAX)
+                .map(|(value, n)| format!("{value} ({n})"))
+                .collect();
+            if n_more > 0 {
+                there.push(format!("{n_more} more"));
+            }
+            let there = match there.as_slice() {
+                [] => {
+                    let fields = rooms.iter().flat_map(|room| room.place.fields());
+                    let fields: BTreeSet<&str> = fields.map(|(field, _)| field).collect();
+                    let fields: Vec<&str> = fields.into_iter().take(VALUES_MAX).collect();
+                    format!("no agent has {field}, they have {}", fields.join(", "))
+                }
+                there => format!("agents have {field} {}", there.join(", ")),
+            };
+            let asked = constraint.parts().join(" ");
+            format!("no agent satisfies the constraint {asked}: {there}")
+        })
+        .collect();
+    if lines.is_empty() {
+        let all: Vec<String> = app
+            .constraints
+            .iter()
+            .map(|c| c.parts().join(" "))
+            .collect();
+        let all = all.join("; ");
+        lines.push(format!(
+            "each of its constraints is satisfied by some agent, but no agent satisfies all: {all}"
+        ));
+    }
+    lines
+}
+
+/// What one instance asks, for people.
+fn asked(app: &App) -> String {
+    let mut text = app.scalars().to_string();
+    let required = ports::required(app);
+    if !required.is_empty() {
+        text.push_str(&format!("; ports:{required}"));
+    } else if ports::count(app) > 0 {
+        text.push_str(&format!("; {} port(s)", ports::count(app)));
+    }
+    for constraint in &app.constraints {
+        text.push_str(&format!("; constraint {}", constraint.parts().join(" ")));
+    }
+    text
+}

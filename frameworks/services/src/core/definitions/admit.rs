@@ -1,0 +1,127 @@
+//! Rules for a definition that take more than itself: settings, what it was, what others are.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_proto::policy::PRIORITY;
+use allotment_types::Role;
+
+use crate::core::answer::{Answer, Warning};
+use crate::core::app::App;
+use crate::core::change::Target;
+use crate::core::id::AppId;
+use crate::core::{Core, group};
+
+impl Core {
+    /// Refuses what could not run here, and settles the role of the rest.
+    pub(in crate::core) fn admit(&self, app: &mut App, enforces_role: bool) -> Result<(), Answer> {
+        let present = self.apps.get(&app.id).map(|state| &*state.spec);
+        self.check_kind(&app.id, app.kind())?;
+        let is_enforced = enforces_role || self.is_held_to_group_role(app);
+        self.settle_role(app, present, is_enforced)?;
+        self.authorize(app, present)?;
+        if let Some(text) = app
+            .labels
+            .get(PRIORITY)
+            .filter(|text| text.parse::<i32>().is_err())
+        {
+            return Err(Answer::invalid(
+                "/labels",
+                format!("{PRIORITY} is \"{text:.100}\"; use an integer"),
+            ));
+        }
+        self.check_kept_volumes(app, present)
+    }
+
+    /// What was accepted of these apps although it may keep them from running.
+    pub(in crate::core) fn warnings_about<'a>(
+        &self,
+        apps: impl Iterator<Item = &'a AppId> + Clone,
+    ) -> Vec<Warning> {
+        let too_large = apps
+            .clone()
+            .filter_map(|id| self.size_warning(&self.apps.get(id)?.spec));
+        too_large.chain(self.unknown_dependencies(apps)).collect()
+    }
+
+    /// An app does not become a pod, nor a pod an app.
+    pub(in crate::core) fn check_kind(&self, id: &AppId, kind: &str) -> Result<(), Answer> {
+        match self.apps.get(id).map(|state| state.spec.kind()) {
+            Some(other) if other != kind => Err(Answer::invalid(
+                "/id",
+                format!(
+                    "apps and pods may not have the same identifier; {id} is at /v2/{other}s{id}"
+                ),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses persistent volumes where none can be kept, and other ones than the app has already.
+    fn check_kept_volumes(&self, app: &App, present: Option<&App>) -> Result<(), Answer> {
+        fn kept(app: &App) -> BTreeSet<(&str, u64)> {
+            app.kept_volumes().collect()
+        }
+        let sentence = if app.is_resident() && self.role_of(app) == Role::star() {
+            "persistent volumes are kept for a role, and this framework has none; start allot \
+             services with --role NAME (allot local --services-role NAME), or give the name of \
+             the top-level group as role"
+        } else if present.is_some_and(|present| kept(present) != kept(app)) {
+            "persistent volumes cannot be changed; remove the app with its data, and add it anew"
+        } else {
+            return Ok(());
+        };
+        let at = if app.pod.is_some() {
+            "/volumes"
+        } else {
+            "/container/volumes"
+        };
+        Err(Answer::invalid(at, sentence))
+    }
+
+    /// Refuses changes that are right one by one: an app below another, two users of one volume.
+    pub(in crate::core) fn check_together(&self, real: &[(AppId, Target)]) -> Result<(), Answer> {
+        let changed: BTreeSet<&AppId> = real.iter().map(|(id, _)| id).collect();
+        let new: BTreeMap<&str, &App> = real
+            .iter()
+            .filter_map(|(id, target)| match target {
+                Target::Be { app, .. } => Some((id.as_str(), &**app)),
+                Target::Gone => None,
+            })
+            .collect();
+        for (id, app) in &new {
+            if let Some(above) = app
+                .id
+                .group()
+                .and_above()
+                .find(|path| new.contains_key(path.as_str()))
+                && !self.apps.contains_key(*id)
+            {
+                return Err(Answer::invalid("/id", group::clash(id, above.as_str())));
+            }
+        }
+        let others = self
+            .apps
+            .values()
+            .map(|state| &*state.spec)
+            .filter(|app| !changed.contains(&app.id));
+        let mut users = BTreeMap::new();
+        for app in others.chain(new.into_values()) {
+            for name in app.container.iter().flat_map(|c| c.exclusive_volumes()) {
+                let other = match users.insert(name, &app.id) {
+                    Some(other) => format!("{other} has it too"),
+                    None if app.instances > 1 => {
+                        format!("{} instances would have it", app.instances)
+                    }
+                    None => continue,
+                };
+                let said = format!(
+                    "the external volume {name:?} of {} is for one instance, and {other}; if its \
+                     storage can bear that, say \"shared\": true",
+                    app.id
+                );
+                return Err(Answer::invalid("/container/volumes", said));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,133 @@
+//! Groups: the folders that the paths of apps make, and what is said of one as a whole.
+//!
+//! A group exists while an app lies below it, or because it was made as a group. What is stored of
+//! one is what its apps do not tell: [`Group`].
+//!
+//! - `read`: from a user's JSON to an `Update`.
+//! - `write`, `versions`: changes of groups; `view`: how they are shown.
+
+mod read;
+mod versions;
+mod view;
+mod write;
+
+pub(in crate::core) use write::clash;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+
+use crate::core::Core;
+use crate::core::id::{AppId, GroupId, Version};
+
+/// What is kept of a group beside its apps.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Group {
+    /// Paths of apps and groups that run before all that is in it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dependencies: Vec<String>,
+    /// It was made as a group, and stays without apps.
+    pub is_made: bool,
+    /// Of a top-level group: what is in it runs in the role of its name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub enforce_role: bool,
+    /// When it was last changed as a group.
+    pub version: Version,
+    /// Before that it had apps whose definitions are gone.
+    pub since: Version,
+}
+
+/// What groups shall become; `None`: nothing.
+pub type Groups = BTreeMap<GroupId, Option<Group>>;
+
+impl Core {
+    /// Whether there is a group of this path.
+    pub(in crate::core) fn has_group(&self, id: &GroupId) -> bool {
+        let is_made = self.groups.get(id).is_some_and(|group| group.is_made);
+        is_made || *id == GroupId::root() || self.apps_below(id).next().is_some()
+    }
+
+    /// The apps below a group, at whatever depth.
+    pub(in crate::core) fn apps_below(&self, id: &GroupId) -> impl Iterator<Item = &AppId> {
+        let from = match id.as_str() {
+            "/" => "/".to_owned(),
+            path => format!("{path}/"),
+        };
+        let below = (Bound::Included(from.as_str()), Bound::Unbounded);
+        let below = self.apps.range::<str, _>(below);
+        below.map(|(app, _)| app).take_while({
+            let id = id.clone();
+            move |app| app.is_below(id.as_str())
+        })
+    }
+
+    /// What the groups of a deployment were before it, unless they were changed again since.
+    pub(in crate::core) fn groups_before(&self, number: u64) -> Groups {
+        let Some(deployment) = self.deployments.get(&number) else {
+            return Groups::new();
+        };
+        let mut groups = deployment.groups.clone();
+        groups.retain(|id, _| {
+            self.groups
+                .get(id)
+                .is_none_or(|now| now.version <= deployment.version)
+        });
+        groups
+    }
+
+    /// Puts groups into their new state, and keeps in mind of those around apps that went away that
+    /// earlier versions of them are not whole.
+    pub(in crate::core) fn put_groups(&mut self, groups: Groups, gone: &[AppId], version: Version) {
+        let mut changed: Vec<GroupId> = Vec::new();
+        for (id, group) in groups {
+            let now = self.groups.get(&id);
+            match group {
+                None => {
+                    self.groups.remove(&id);
+                }
+                Some(group)
+                    if now.is_some_and(|now| {
+                        now.is_made == group.is_made
+                            && now.dependencies == group.dependencies
+                            && now.enforce_role == group.enforce_role
+                    }) =>
+                {
+                    continue;
+                }
+                Some(group) => {
+                    self.groups.insert(id.clone(), Group { version, ..group });
+                }
+            }
+            changed.push(id);
+        }
+        for id in gone
+            .iter()
+            .flat_map(|app| app.group().and_above().collect::<Vec<_>>())
+        {
+            let is_made = self.groups.get(&id).is_some_and(|group| group.is_made);
+            if is_made || self.apps_below(&id).next().is_some() {
+                self.groups.entry(id.clone()).or_default().since = version;
+            } else {
+                self.groups.remove(&id);
+            }
+            changed.push(id);
+        }
+        changed.sort();
+        changed.dedup();
+        for id in changed {
+            self.save_group(&id);
+        }
+    }
+
+    /// Definitions of an app before this version were forgotten while it exists.
+    pub(in crate::core) fn forget_groups_before(&mut self, app: &AppId, version: Version) {
+        for id in app.group().and_above() {
+            let group = self.groups.entry(id.clone()).or_default();
+            if group.since < version {
+                group.since = version;
+                self.save_group(&id);
+            }
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Earlier definitions of apps: which are kept, and which nothing needs any more.
+
+use crate::core::Core;
+use crate::core::deployment::Change;
+use crate::core::id::{AppId, Version};
+use crate::core::record::version_key;
+
+/// Versions kept per app, as Marathon's `zk_max_versions`.
+pub const VERSIONS_MAX: usize = 50;
+
+/// What the versions of one app may hold in all, in bytes; the present one and the one before are
+/// always kept. An app with a large definition that changes often would else take the room of all
+/// others.
+const HISTORY_LEN_MAX: usize = 2 * 1024 * 1024;
+
+impl Core {
+    /// Forgets definitions of `app` that nothing needs: neither the newest, nor an instance, nor
+    /// a deployment that may be rolled back.
+    pub(in crate::core) fn collect_versions(&mut self, app: &AppId) {
+        let mut needed: std::collections::BTreeSet<Version> =
+            self.fleet(app).map(|i| i.app.version).collect();
+        for deployment in self.deployments.values() {
+            if let Some(change) = Change::find(&deployment.changes, app) {
+                needed.extend(
+                    [&change.from, &change.to, &change.meanwhile]
+                        .into_iter()
+                        .flatten()
+                        .map(|a| a.version),
+                );
+            }
+        }
+        let exists = self.apps.contains_key(app);
+        let Some(versions) = self.history.get_mut(app) else {
+            return;
+        };
+        let mut len = 0;
+        let newest: Vec<Version> = versions
+            .keys()
+            .rev()
+            .take(VERSIONS_MAX)
+            .enumerate()
+            .take_while(|(i, version)| {
+                let key = version_key(app, **version);
+                len += self.sizes.get(&key).copied().unwrap_or(0);
+                *i < 2 || len <= HISTORY_LEN_MAX
+            })
+            .map(|(_, version)| *version)
+            .collect();
+        let unneeded: Vec<Version> = versions
+            .keys()
+            .filter(|v| !(needed.contains(v) || (exists && newest.contains(v))))
+            .copied()
+            .collect();
+        for version in &unneeded {
+            versions.remove(version);
+        }
+        let oldest = versions.keys().next().copied();
+        if versions.is_empty() {
+            self.history.remove(app);
+        }
+        if let Some(oldest) = oldest.filter(|_| exists && !unneeded.is_empty()) {
+            self.forget_groups_before(app, oldest);
+        }
+        for version in unneeded {
+            self.delete(version_key(app, version));
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! What apps, pods and groups are, and how their definitions are read.
+//!
+//! - [`id`], [`app`], [`container`], [`secret`], [`constraint`], [`amounts`]: the parts of an app.
+//! - [`pod`]: several containers as one instance. [`group`]: groups of apps.
+//! - [`parse`], [`json`], [`label`]: how they are read and rejected.
+//! - `admit`: rules that need more than the definition. [`history`]: earlier versions.
+
+pub(super) mod admit;
+pub mod amounts;
+pub mod app;
+pub mod constraint;
+pub mod container;
+pub mod group;
+pub mod history;
+pub mod id;
+pub mod json;
+pub mod label;
+pub mod parse;
+pub mod pod;
+pub mod secret;

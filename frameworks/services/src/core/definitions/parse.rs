@@ -1,0 +1,560 @@
+//! From a user's JSON to an [`App`]: defaults, rules, and a sentence for all that is refused.
+//!
+//! Every known field of Marathon is read here. What is not supported yet is refused unless its
+//! value means nothing (an empty list, `gpus: 0`); unknown fields are ignored with a warning.
+//! Nothing is ignored in silence except the fields that only answers carry (`tasksRunning`,
+//! `deployments`, …), so that what was read can be sent back.
+
+mod amounts;
+mod checks;
+mod container;
+mod external;
+mod fetch;
+mod mappings;
+mod networks;
+mod parameters;
+mod pods;
+mod ports;
+mod question;
+mod readiness;
+mod start;
+
+use allotment_types::{Fixed, Role};
+use serde_json::{Map, Value};
+
+use crate::core::amounts::Amounts;
+use crate::core::answer::{Answer, Problems, Warning};
+use crate::core::app::{App, KillSelection, Unreachable, UpgradeStrategy, VersionInfo};
+use crate::core::constraint::Constraint;
+use crate::core::container::{NetworkMode, Volume};
+use crate::core::id::{AppId, GroupId, Version, resolve};
+use crate::core::json::{Fields, is_empty, says_nothing};
+
+/// The most instances of one app: each costs some memory even while it waits.
+pub const INSTANCES_MAX: u64 = 100_000;
+/// More than any machine has.
+const GPUS_MAX: u64 = 10_000;
+/// A hundred years in seconds: longer waits are mistakes, and sums of them must not overflow.
+const SECONDS_MAX: u64 = 3_153_600_000;
+/// With its references a definition must fit a value of the store (1 MiB).
+const DEFINITION_LEN_MAX: usize = 512 * 1024;
+
+/// Fields that answers carry and requests may send back.
+const READ_ONLY: [&str; 10] = [
+    "tasks",
+    "tasksStaged",
+    "tasksRunning",
+    "tasksHealthy",
+    "tasksUnhealthy",
+    "deployments",
+    "lastTaskFailure",
+    "readinessCheckResults",
+    "taskStats",
+    "tasksStats",
+];
+
+/// Reads a complete definition, and what of it is ignored. Port definitions with port 0 are left at
+/// 0.
+///
+/// # Errors
+/// 422 with every problem and its path.
+pub fn app(value: &Value, id: Option<&AppId>, role: &Role) -> Result<(App, Vec<Warning>), Answer> {
+    if let Some((key, sentence)) = other_document(value) {
+        return Err(Answer::invalid(&format!("/{key}"), sentence));
+    }
+    whole(value, |fields, problems| {
+        read_app(fields, id, role, problems)
+    })
+}
+
+/// The same for a pod.
+///
+/// # Errors
+/// 422 with every problem and its path.
+pub fn pod(value: &Value, id: Option<&AppId>, role: &Role) -> Result<(App, Vec<Warning>), Answer> {
+    whole(value, |fields, problems| {
+        pods::read(fields, id, role, problems)
+    })
+}
+
+fn whole(
+    value: &Value,
+    read: impl FnOnce(Fields<'_>, &mut Problems) -> Option<App>,
+) -> Result<(App, Vec<Warning>), Answer> {
+    let mut problems = Problems::default();
+    let parsed =
+        Fields::of("", value, &mut problems).and_then(|fields| read(fields, &mut problems));
+    match parsed {
+        Some(app) if problems.is_empty() => {
+            let len = serde_json::to_vec(&app).map_or(0, |bytes| bytes.len());
+            if len > DEFINITION_LEN_MAX {
+                return Err(Answer::invalid(
+                    "/",
+                    format!(
+                        "the definition has {len} bytes, at most {DEFINITION_LEN_MAX} are kept; \
+                         move large values to files"
+                    ),
+                ));
+            }
+            Ok((app, problems.into_warnings()))
+        }
+        _ => Err(problems.answer()),
+    }
+}
+
+/// What Marathon knows beside definitions of apps, told by a field that no app has: everything else
+/// that could be said of it would mislead.
+fn other_document(value: &Value) -> Option<(&'static str, &'static str)> {
+    const GROUP: &str = "this is a group and no app; send it to /v2/groups (`allot app add` does)";
+    let known = [
+        ("groups", GROUP),
+        ("apps", GROUP),
+        (
+            "containers",
+            "this is a pod and no app; send it to /v2/pods (`allot app add` does)",
+        ),
+        (
+            "app",
+            "this is an answer of the REST API and not a definition; give what stands in \"app\"",
+        ),
+    ];
+    let says = |key: &str| value.get(key).is_some_and(|value| !says_nothing(value));
+    known.into_iter().find(|(key, _)| says(key))
+}
+
+/// The JSON of `current` with the fields of `patch` put over it.
+pub fn patched(current: &App, patch: &Map<String, Value>) -> Value {
+    let mut whole = match serde_json::to_value(current) {
+        Ok(Value::Object(map)) => map,
+        _ => Map::new(),
+    };
+    for key in ["version", "versionInfo", "imageDigest", "hostUser"] {
+        whole.remove(key);
+    }
+    let given = |key: &str| patch.get(key).is_some_and(|v| !v.is_null());
+    // Twins: giving one replaces the other.
+    for (new, old) in [
+        ("cmd", "args"),
+        ("args", "cmd"),
+        ("ports", "portDefinitions"),
+        ("uris", "fetch"),
+    ] {
+        if given(new) {
+            whole.remove(old);
+        }
+    }
+    let older = patch.get("container").map(|c| &c["docker"]["network"]);
+    if given("ipAddress") || older.is_some_and(|network| !network.is_null()) {
+        whole.remove("networks");
+    }
+    for (key, value) in patch {
+        if !value.is_null() {
+            whole.insert(key.clone(), value.clone());
+        }
+    }
+    // What the one kind of network has, or has not, says nothing of the other.
+    let is_own = current.has_own_network() || networks::is_own(&whole);
+    if is_own && !given("ports") && !given("portDefinitions") {
+        whole.remove("portDefinitions");
+    }
+    Value::Object(whole)
+}
+
+fn read_app(mut f: Fields<'_>, id: Option<&AppId>, role: &Role, p: &mut Problems) -> Option<App> {
+    for key in READ_ONLY {
+        f.any(key);
+    }
+    f.any("version");
+    f.any("versionInfo");
+    let id = read_id(&mut f, id, p);
+    let instances = f.whole("instances", (0, INSTANCES_MAX), p).unwrap_or(1);
+    let cpus = read_amount(&mut f, "cpus", 1.0, p);
+    if cpus < Fixed::from_thousandths(1) {
+        p.rule("/cpus", "must be at least 0.001");
+    }
+    let mem = read_amount(&mut f, "mem", 128.0, p);
+    let disk = read_amount(&mut f, "disk", 0.0, p);
+    let gpus = f.whole("gpus", (0, GPUS_MAX), p).unwrap_or(0);
+    let gpus = u32::try_from(gpus).unwrap_or(u32::MAX);
+    if f.any("storeUrls").is_some_and(|urls| !is_empty(urls)) {
+        p.ignored("/storeUrls", "is ignored, as since Marathon 1.5; use fetch");
+    }
+    let executor_resources = amounts::read(&mut f, "executorResources", Amounts::EXECUTOR, p);
+    let all = Amounts {
+        cpus,
+        mem,
+        disk,
+        gpus: None,
+    };
+    let all = executor_resources.map_or(all, |more| all.plus(more));
+    let definitions = ports::read(&mut f, p);
+    let n_ports = definitions.as_ref().map_or(0, Vec::len);
+    let (container, network) = container::read(&mut f, n_ports, p);
+    let volumes = container.iter().flat_map(|c| &c.volumes);
+    let is_resident = volumes
+        .clone()
+        .any(|volume| matches!(volume, Volume::Persistent { .. }));
+    let residency = container::residency(&mut f, is_resident, p);
+    let env = start::env(&mut f, "env", p);
+    let secrets = container::secrets(&mut f, container.as_ref(), &env, p);
+    let has_image = container.as_ref().is_some_and(|c| c.docker.is_some());
+    let (cmd, args) = start::command(&mut f, has_image, p);
+    let labels = start::labels(&mut f, "labels", p);
+    let is_sole_user = container
+        .as_ref()
+        .is_some_and(|c| c.exclusive_volumes().next().is_some());
+    let strategy = read_upgrade(&mut f, "upgradeStrategy", is_resident || is_sole_user, p);
+    if labels
+        .get("MARATHON_SINGLE_INSTANCE_APP")
+        .map(String::as_str)
+        == Some("true")
+    {
+        if instances > 1 {
+            p.rule(
+                "/instances",
+                "must be 0 or 1 with the label MARATHON_SINGLE_INSTANCE_APP",
+            );
+        }
+        if strategy.minimum_health_capacity > 0.0 || strategy.maximum_over_capacity > 0.0 {
+            p.rule(
+                "/upgradeStrategy",
+                "both capacities must be 0 with the label MARATHON_SINGLE_INSTANCE_APP",
+            );
+        }
+    }
+    let is_on_host = network.mode == NetworkMode::Host;
+    let require_ports = f.flag("requirePorts", p).unwrap_or(false) && is_on_host;
+    // A container with a network of its own has port mappings instead.
+    let definitions = definitions.unwrap_or_else(ports::default);
+    let port_definitions = Some(definitions).filter(|_| is_on_host).unwrap_or_default();
+    let mappings = container.as_ref().and_then(|c| c.port_mappings.as_ref());
+    let n_ports = port_definitions.len() + mappings.map_or(0, Vec::len);
+    let health_checks = checks::read(&mut f, n_ports, p);
+    let defined = port_definitions.iter().filter_map(|d| d.name.as_deref());
+    let mapped = mappings.into_iter().flatten();
+    let names = defined.chain(mapped.filter_map(|m| m.name.as_deref()));
+    let readiness_checks = readiness::read(&mut f, &names.collect::<Vec<_>>(), p);
+    f.unsupported(
+        "acceptedResourceRoles",
+        |roles| !is_empty(roles),
+        "must not be empty; leave it out to accept all",
+        p,
+    );
+    let app = App {
+        // Whatever else is wrong is told too.
+        id: id.clone().unwrap_or_else(AppId::nameless),
+        accepted_resource_roles: read_accepted_roles(&mut f, id.as_ref(), role, p),
+        args,
+        backoff_factor: read_backoff_factor(&mut f, p),
+        host_user: None,
+        check: question::read(&mut f, "check", question::Ports::Counted(n_ports), p),
+        backoff_seconds: f.whole("backoffSeconds", (0, SECONDS_MAX), p).unwrap_or(1),
+        cmd,
+        constraints: read_constraints(&mut f, p),
+        container,
+        cpus,
+        dependencies: read_dependencies(&mut f, id.as_ref(), p),
+        disk,
+        env,
+        executor: start::executor(&mut f, p),
+        executor_resources,
+        fetch: fetch::read(&mut f, p),
+        gpus,
+        health_checks,
+        image_digest: None,
+        instances: u32::try_from(instances).unwrap_or(u32::MAX),
+        kill_selection: read_kill_selection(&mut f, p),
+        labels,
+        max_launch_delay_seconds: f
+            .whole("maxLaunchDelaySeconds", (0, SECONDS_MAX), p)
+            .unwrap_or(300),
+        mem,
+        networks: vec![network],
+        port_definitions,
+        readiness_checks,
+        residency,
+        require_ports,
+        pod: None,
+        resource_limits: amounts::limits(&mut f, all.cpus, all.mem, p),
+        role: read_role(&mut f, id.as_ref(), role, p),
+        secrets,
+        task_kill_grace_period_seconds: f.whole("taskKillGracePeriodSeconds", (0, SECONDS_MAX), p),
+        tty: f.flag("tty", p).unwrap_or(false),
+        unreachable_strategy: read_unreachable(&mut f, is_resident, p),
+        upgrade_strategy: strategy,
+        user: start::user(&mut f, p),
+        version: Version::default(),
+        version_info: VersionInfo::default(),
+    };
+    f.finish(p);
+    id.map(|_| app)
+}
+
+fn read_id(f: &mut Fields<'_>, from_path: Option<&AppId>, p: &mut Problems) -> Option<AppId> {
+    let given = f.text("id", p);
+    let given = match given.map(|text| AppId::parse(&text)) {
+        Some(Ok(id)) => Some(id),
+        Some(Err(sentence)) => {
+            p.rule("/id", sentence);
+            return None;
+        }
+        None => None,
+    };
+    match (given, from_path) {
+        (Some(given), Some(path)) if given != *path => {
+            p.rule(
+                "/id",
+                format!("the body names {given} but the request {path}; make them equal or leave the id out"),
+            );
+            None
+        }
+        (Some(given), _) => Some(given),
+        (None, Some(path)) => Some(path.clone()),
+        // What has the wrong type was told already.
+        (None, None) if f.any("id").is_some() => None,
+        (None, None) => {
+            p.rule("/id", "is undefined; give the app a path such as /web");
+            None
+        }
+    }
+}
+
+/// Relative paths count from the app itself, so that `../db` is beside it; a bare name is too, for
+/// nothing lies below an app.
+fn read_dependencies(f: &mut Fields<'_>, id: Option<&AppId>, p: &mut Problems) -> Vec<String> {
+    let given = f.texts("dependencies", p).unwrap_or_default();
+    let (own, beside) = match id {
+        Some(id) => (id.as_str(), id.group()),
+        None => ("/", GroupId::root()),
+    };
+    let mut dependencies = Vec::with_capacity(given.len());
+    for (i, text) in given.iter().enumerate() {
+        let base = if text.starts_with('.') {
+            own
+        } else {
+            beside.as_str()
+        };
+        match GroupId::parse(&resolve(base, text)) {
+            Ok(path) => dependencies.push(path.as_str().to_owned()),
+            Err(said) => p.rule(format!("/dependencies({i})"), said),
+        }
+    }
+    dependencies.sort();
+    dependencies.dedup();
+    dependencies
+}
+
+fn read_amount(f: &mut Fields<'_>, key: &'static str, default: f64, p: &mut Problems) -> Fixed {
+    let number = f.number(key, p).unwrap_or(default);
+    Fixed::from_f64(number).unwrap_or_else(|_| {
+        p.rule(
+            f.at(key),
+            format!("must be between 0 and {}, got {number}", Fixed::MAX_UNITS),
+        );
+        Fixed::units(1)
+    })
+}
+
+fn read_backoff_factor(f: &mut Fields<'_>, p: &mut Problems) -> f64 {
+    let factor = f.number("backoffFactor", p).unwrap_or(1.15);
+    if !(1.0..=1e6).contains(&factor) {
+        p.rule(
+            f.at("backoffFactor"),
+            "must be at least 1 and at most 1000000",
+        );
+    }
+    factor
+}
+
+/// Whether an app may name this role: the framework's, or that of its top-level group.
+fn is_served(given: &str, id: Option<&AppId>, role: &Role) -> bool {
+    given == role.as_str() || id.and_then(|id| id.top_group()?.strip_prefix('/')) == Some(given)
+}
+
+fn read_role(
+    f: &mut Fields<'_>,
+    id: Option<&AppId>,
+    role: &Role,
+    p: &mut Problems,
+) -> Option<String> {
+    let given = f.text("role", p)?;
+    // Marathon's default role stands for the framework's.
+    if given == "*" {
+        return Some(role.to_string());
+    }
+    if !is_served(&given, id, role) {
+        p.rule(
+            "/role",
+            format!(
+                "role {given:?} is not served here: apps run in {role} or in the role that their \
+                 top-level group is called after; start another framework with allot services \
+                 --name NAME --role {given}"
+            ),
+        );
+    }
+    Some(given)
+}
+
+fn read_upgrade(
+    f: &mut Fields<'_>,
+    key: &'static str,
+    is_resident: bool,
+    p: &mut Problems,
+) -> UpgradeStrategy {
+    let (minimum, over) = if is_resident { (0.5, 0.0) } else { (1.0, 1.0) };
+    let mut strategy = UpgradeStrategy {
+        minimum_health_capacity: minimum,
+        maximum_over_capacity: over,
+    };
+    let Some(mut inner) = f.inner(key, p) else {
+        return strategy;
+    };
+    for (key, slot) in [
+        (
+            "minimumHealthCapacity",
+            &mut strategy.minimum_health_capacity,
+        ),
+        ("maximumOverCapacity", &mut strategy.maximum_over_capacity),
+    ] {
+        if let Some(share) = inner.number(key, p) {
+            if !(0.0..=1.0).contains(&share) {
+                p.rule(
+                    inner.at(key),
+                    format!("must be between 0.0 and 1.0, got {share}"),
+                );
+            }
+            *slot = share;
+        }
+    }
+    if is_resident && strategy.maximum_over_capacity > 0.0 {
+        p.rule(
+            inner.at("maximumOverCapacity"),
+            "must be 0 with persistent volumes or external ones: no second instance can have them",
+        );
+    }
+    inner.finish(p);
+    strategy
+}
+
+fn read_kill_selection(f: &mut Fields<'_>, p: &mut Problems) -> KillSelection {
+    match f.text("killSelection", p).as_deref() {
+        None | Some("YOUNGEST_FIRST" | "YoungestFirst") => KillSelection::YoungestFirst,
+        Some("OLDEST_FIRST" | "OldestFirst") => KillSelection::OldestFirst,
+        Some(other) => {
+            p.rule(
+                f.at("killSelection"),
+                format!("must be YOUNGEST_FIRST or OLDEST_FIRST, got {other:?}"),
+            );
+            KillSelection::default()
+        }
+    }
+}
+
+fn read_unreachable(f: &mut Fields<'_>, is_resident: bool, p: &mut Problems) -> Unreachable {
+    let immediate = Unreachable::After {
+        inactive: 0,
+        expunge: 0,
+    };
+    match f.any("unreachableStrategy") {
+        None if is_resident => Unreachable::Disabled,
+        None => immediate,
+        Some(Value::String(word)) => {
+            if word != "disabled" {
+                p.rule(
+                    f.at("unreachableStrategy"),
+                    format!("must be \"disabled\" or an object, got {word:?}"),
+                );
+            }
+            Unreachable::Disabled
+        }
+        Some(value) => {
+            let Some(mut inner) = Fields::of(f.at("unreachableStrategy"), value, p) else {
+                return immediate;
+            };
+            let inactive = inner
+                .whole("inactiveAfterSeconds", (0, SECONDS_MAX), p)
+                .unwrap_or(0);
+            let expunge = inner
+                .whole("expungeAfterSeconds", (0, SECONDS_MAX), p)
+                .unwrap_or(0);
+            if inactive > expunge {
+                p.rule(
+                    f.at("unreachableStrategy"),
+                    format!(
+                        "inactiveAfterSeconds ({inactive}) must not exceed expungeAfterSeconds ({expunge})"
+                    ),
+                );
+            }
+            inner.finish(p);
+            Unreachable::After { inactive, expunge }
+        }
+    }
+}
+
+fn read_constraints(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Constraint> {
+    let mut constraints = Vec::new();
+    for (i, item) in f.list("constraints", p).into_iter().flatten().enumerate() {
+        let at = format!("/constraints({i})");
+        let parts: Option<Vec<String>> = item.as_array().and_then(|parts| {
+            parts
+                .iter()
+                .map(|part| match part {
+                    Value::String(text) => Some(text.clone()),
+                    // `["rack", "MAX_PER", 2]`
+                    Value::Number(number) => {
+                        let text = number.to_string();
+                        Some(text.strip_suffix(".0").unwrap_or(&text).to_owned())
+                    }
+                    _ => None,
+                })
+                .collect()
+        });
+        match parts.map(|parts| Constraint::new(&parts)) {
+            Some(Ok(constraint)) => constraints.push(constraint),
+            Some(Err(sentence)) => p.rule(at, sentence),
+            None => p.shape(
+                at,
+                "expected an array of strings, such as [\"hostname\", \"UNIQUE\"]",
+            ),
+        }
+    }
+    constraints
+}
+
+/// As in Marathon, roles that are not served are dropped, as long as one is left.
+fn read_accepted_roles(
+    f: &mut Fields<'_>,
+    id: Option<&AppId>,
+    role: &Role,
+    p: &mut Problems,
+) -> Option<Vec<String>> {
+    let mut roles = f
+        .texts("acceptedResourceRoles", p)
+        .filter(|roles| !roles.is_empty())?;
+    let is_known = |given: &String| given == "*" || is_served(given, id, role);
+    let has_known = roles.iter().any(is_known);
+    for (i, given) in roles
+        .iter()
+        .enumerate()
+        .filter(|(_, given)| !is_known(given))
+    {
+        let at = f.at(&format!("acceptedResourceRoles({i})"));
+        let way = format!(
+            "for {given:?} start it with allot services --role {given}, or allot local \
+             --services-role {given}, which takes unreserved resources too"
+        );
+        if has_known {
+            p.ignored(
+                at,
+                format!("is ignored, since this framework has the role {role}; {way}"),
+            );
+        } else {
+            p.rule(
+                at,
+                format!("must be \"*\" or the role of this framework, {role}; {way}"),
+            );
+        }
+    }
+    roles.retain(is_known);
+    Some(roles)
+}

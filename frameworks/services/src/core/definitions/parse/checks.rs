@@ -1,0 +1,170 @@
+//! `healthChecks`: HTTP and TCP, asked by this framework; COMMAND and MESOS_…, asked by agents.
+
+use serde_json::Value;
+
+use super::SECONDS_MAX;
+use super::start::check_text;
+use crate::core::answer::Problems;
+use crate::core::app::{CheckCommand, CheckProtocol, HealthCheck};
+use crate::core::check::Program;
+use crate::core::json::Fields;
+
+pub(super) fn read(f: &mut Fields<'_>, n_ports: usize, p: &mut Problems) -> Vec<HealthCheck> {
+    let mut checks: Vec<HealthCheck> = Vec::new();
+    for (i, value) in f.list("healthChecks", p).into_iter().flatten().enumerate() {
+        let Some(check) = read_check(i, value, n_ports, p) else {
+            continue;
+        };
+        // Marathon accepts several, and passes only the first to the agent.
+        let is_command = |check: &HealthCheck| check.protocol == CheckProtocol::Command;
+        if is_command(&check) && checks.iter().any(is_command) {
+            p.ignored(
+                format!("/healthChecks({i})"),
+                "is ignored, because only the first COMMAND check runs; join the commands with &&",
+            );
+        } else {
+            checks.push(check);
+        }
+    }
+    let n_agents = checks.iter().filter(|c| c.protocol.is_asked_by_agent());
+    if n_agents.count() > 1 {
+        p.rule(
+            "/healthChecks",
+            "at most one COMMAND or MESOS_... check: an agent performs one for each task",
+        );
+    }
+    checks
+}
+
+fn read_check(i: usize, value: &Value, n_ports: usize, p: &mut Problems) -> Option<HealthCheck> {
+    let at = format!("/healthChecks({i})");
+    let mut c = Fields::of(at.clone(), value, p)?;
+    let protocol = match c.text("protocol", p).as_deref() {
+        None | Some("HTTP") => CheckProtocol::Http,
+        Some("TCP") => CheckProtocol::Tcp,
+        Some("COMMAND") => CheckProtocol::Command,
+        Some("MESOS_HTTP") => CheckProtocol::MesosHttp,
+        Some("MESOS_HTTPS") => CheckProtocol::MesosHttps,
+        Some("MESOS_TCP") => CheckProtocol::MesosTcp,
+        Some("HTTPS") => CheckProtocol::Https,
+        Some(other) => {
+            p.rule(
+                c.at("protocol"),
+                format!(
+                    "must be HTTP, HTTPS, TCP, COMMAND, MESOS_HTTP, MESOS_HTTPS or MESOS_TCP, got \
+                     {other:?}"
+                ),
+            );
+            CheckProtocol::Http
+        }
+    };
+    let port = c.whole("port", (1, 65_535), p);
+    let port_index = c.whole("portIndex", (0, 65_535), p);
+    if port.is_some() && port_index.is_some() {
+        p.ignored(
+            c.at("portIndex"),
+            "is ignored, because port is given; remove one of them",
+        );
+    }
+    let command = command(&mut c, protocol, p);
+    let index = match (port, port_index) {
+        _ if protocol == CheckProtocol::Command => None,
+        (Some(_), _) => None,
+        (None, index) => Some(usize::try_from(index.unwrap_or(0)).unwrap_or(usize::MAX)),
+    };
+    if let Some(index) = index
+        && index >= n_ports
+    {
+        p.rule(
+            c.at("portIndex"),
+            format!("names port {index} but the app has {n_ports} ports"),
+        );
+    }
+    let path = protocol
+        .has_path()
+        .then(|| path(&mut c, p).unwrap_or_else(|| "/".to_owned()));
+    if path.is_none() && c.any("path").is_some() {
+        // Many definitions carry "/" along with TCP; Marathon takes no notice of it.
+        p.ignored(
+            c.at("path"),
+            "only a health check over HTTP has a path; it is ignored",
+        );
+    }
+    let ip_protocol = c.text("ipProtocol", p).filter(|name| name != "IPv4");
+    if ip_protocol
+        .as_ref()
+        .is_some_and(|name| name != "IPv6" || !protocol.is_asked_by_agent())
+    {
+        p.rule(
+            c.at("ipProtocol"),
+            "must be IPv4; a MESOS_... check may use IPv6 too",
+        );
+    }
+    let check = HealthCheck {
+        ip_protocol,
+        grace_period_seconds: c
+            .whole("gracePeriodSeconds", (0, SECONDS_MAX), p)
+            .unwrap_or(300),
+        ignore_http1xx: c.flag("ignoreHttp1xx", p).unwrap_or(false),
+        interval_seconds: c
+            .whole("intervalSeconds", (1, SECONDS_MAX), p)
+            .unwrap_or(60),
+        max_consecutive_failures: c
+            .whole("maxConsecutiveFailures", (0, 1_000_000), p)
+            .and_then(|n| u32::try_from(n).ok())
+            .unwrap_or(3),
+        path,
+        command,
+        port: port.and_then(|n| u16::try_from(n).ok()),
+        port_index: index,
+        protocol,
+        timeout_seconds: c.whole("timeoutSeconds", (1, SECONDS_MAX), p).unwrap_or(20),
+        delay_seconds: c.whole("delaySeconds", (0, SECONDS_MAX), p).unwrap_or(15),
+    };
+    c.finish(p);
+    Some(check)
+}
+
+fn command(c: &mut Fields<'_>, protocol: CheckProtocol, p: &mut Problems) -> Option<CheckCommand> {
+    let inner = c.inner("command", p);
+    let is_command = protocol == CheckProtocol::Command;
+    let Some(mut inner) = inner else {
+        if is_command {
+            p.rule(c.at("command"), "is undefined; give {\"value\": LINE}");
+        }
+        return None;
+    };
+    if !is_command {
+        p.rule(c.at("command"), "only a COMMAND health check has one");
+    }
+    let argv = inner.texts("argv", p).unwrap_or_default();
+    let line = Program::Argv(argv.clone()).line();
+    let value = inner.text("value", p).unwrap_or_else(|| line.clone());
+    if !argv.is_empty() && value != line {
+        p.rule(
+            inner.at("value"),
+            "differs from argv; give only one of them",
+        );
+    }
+    if argv.first().is_some_and(String::is_empty) {
+        p.rule(
+            inner.at("argv(0)"),
+            "names the program and must not be empty",
+        );
+    }
+    check_text(&inner.at("value"), &value, p);
+    if value.is_empty() {
+        p.rule(inner.at("value"), "must not be empty");
+    }
+    inner.finish(p);
+    Some(CheckCommand { value, argv })
+}
+
+/// The path of a check over HTTP; as in Marathon its first slash may be left out.
+pub(super) fn path(f: &mut Fields<'_>, p: &mut Problems) -> Option<String> {
+    let path = f.text("path", p)?;
+    if path.chars().any(|c| c.is_whitespace() || c.is_control()) {
+        p.rule(f.at("path"), "must hold no spaces");
+    }
+    Some(format!("/{}", path.strip_prefix('/').unwrap_or(&path)))
+}

@@ -1,0 +1,339 @@
+//! `container`: image, Docker's options, volumes and secrets. Its ports are read in `mappings`.
+
+use std::collections::BTreeMap;
+
+use allotment_images::Name;
+
+use super::{SECONDS_MAX, external, mappings, networks, parameters};
+use crate::core::answer::Problems;
+use crate::core::container::{
+    Container, Docker, Engine, IpcInfo, LinuxInfo, Mode, Network, Persistent, PullConfig,
+    Residency, Seccomp, Volume,
+};
+use crate::core::json::{Fields, is_empty, says_nothing};
+use crate::core::secret::{self, Secret, Variable};
+
+/// What an instance runs in, and its network. Old definitions say by `ports` how many ports there are:
+/// `n_ports`.
+pub(super) fn read(
+    f: &mut Fields<'_>,
+    n_ports: usize,
+    p: &mut Problems,
+) -> (Option<Container>, Network) {
+    let mut given = f.inner("container", p);
+    let mut docker = given.as_mut().and_then(|c| c.inner("docker", p));
+    let networks::Given { network, ports } = networks::read(f, docker.as_mut(), p);
+    let port_mappings =
+        mappings::read(given.as_mut(), docker.as_mut(), &network, ports, n_ports, p);
+    let mut container = Container::empty(Engine::Mesos);
+    if let Some(mut fields) = given {
+        let docker = docker.and_then(|docker| read_docker(docker, p));
+        container.engine = engine(&mut fields, docker.is_some(), p);
+        container.docker = docker;
+        container.volumes = volumes(&mut fields, p);
+        container.linux_info = linux_info(&mut fields, p);
+        fields.finish(p);
+        check_engine(&mut container, p);
+        external::translate(&mut container);
+        external::check(&container, p);
+    }
+    container.port_mappings = port_mappings;
+    parameters::check(&container, &network, p);
+    // One that is only named runs as if there were none.
+    let says = container != Container::empty(container.engine);
+    (says.then_some(container), network)
+}
+
+fn engine(f: &mut Fields<'_>, has_image: bool, p: &mut Problems) -> Engine {
+    match f.text("type", p).as_deref() {
+        Some("DOCKER") => Engine::Docker,
+        Some("MESOS") => Engine::Mesos,
+        None if has_image => Engine::Docker,
+        None => Engine::Mesos,
+        Some(other) => {
+            p.rule(
+                f.at("type"),
+                format!("must be DOCKER or MESOS, got {other:?}"),
+            );
+            Engine::Docker
+        }
+    }
+}
+
+/// What only one of the two kinds of containers has.
+fn check_engine(container: &mut Container, p: &mut Problems) {
+    let is_mesos = container.engine == Engine::Mesos;
+    let Some(docker) = &mut container.docker else {
+        if !is_mesos && !container.volumes.is_empty() {
+            p.rule(
+                "/container/docker/image",
+                "is undefined; name an image, or say type MESOS for the machine's own files",
+            );
+        }
+        return;
+    };
+    if is_mesos {
+        let mut drop = |key: &str| {
+            let said = format!("only a container of type DOCKER has {key}; it is ignored");
+            p.ignored(format!("/container/docker/{key}"), said);
+        };
+        if std::mem::take(&mut docker.privileged) {
+            drop("privileged");
+        }
+        if !std::mem::take(&mut docker.parameters).is_empty() {
+            drop("parameters");
+        }
+    } else if docker.pull_config.is_some() {
+        p.rule(
+            "/container/docker/pullConfig",
+            "only a container of type MESOS brings credentials; say that type, or put them into \
+             the agents' Docker configuration",
+        );
+    }
+}
+
+fn read_docker(mut f: Fields<'_>, p: &mut Problems) -> Option<Docker> {
+    let image = f.text("image", p);
+    let docker = Docker {
+        force_pull_image: f.flag("forcePullImage", p).unwrap_or(false),
+        parameters: parameters::read(&mut f, p),
+        privileged: f.flag("privileged", p).unwrap_or(false),
+        pull_config: pull_config(&mut f, p),
+        image: image.unwrap_or_default(),
+    };
+    f.unsupported(
+        "credential",
+        is_empty,
+        "is no longer part of Marathon; use pullConfig",
+        p,
+    );
+    let at = f.at("image");
+    f.finish(p);
+    if docker.image.is_empty() {
+        let says = docker.privileged || docker.pull_config.is_some();
+        if says || !docker.parameters.is_empty() {
+            p.rule(at, "is undefined; name an image such as nginx:1.27");
+        }
+        return None;
+    }
+    if let Err(error) = docker.image.parse::<Name>() {
+        p.rule(at, error.to_string());
+    }
+    Some(docker)
+}
+
+pub(super) fn linux_info(f: &mut Fields<'_>, p: &mut Problems) -> Option<LinuxInfo> {
+    let mut f = f.inner("linuxInfo", p)?;
+    let seccomp = f.inner("seccomp", p).map(|mut f| {
+        f.unsupported(
+            "profileName",
+            |name| name == "default.json" || name == "default",
+            "profiles by name are not supported yet; leave it out for the agent's own",
+            p,
+        );
+        let unconfined = f.flag("unconfined", p).unwrap_or(false);
+        f.finish(p);
+        Seccomp { unconfined }
+    });
+    let ipc_info = f.inner("ipcInfo", p).map(|mut f| {
+        let ipc = IpcInfo {
+            mode: f.text("mode", p).unwrap_or_else(|| "PRIVATE".to_owned()),
+            shm_size: f.small("shmSize", (0, 1 << 30), p),
+        };
+        if !matches!(
+            (ipc.mode.as_str(), ipc.shm_size),
+            ("PRIVATE", _) | ("SHARE_PARENT", None)
+        ) {
+            p.rule(
+                f.at("mode"),
+                "must be PRIVATE, or SHARE_PARENT without shmSize",
+            );
+        }
+        f.finish(p);
+        ipc
+    });
+    f.finish(p);
+    Some(LinuxInfo { seccomp, ipc_info }).filter(|info| *info != LinuxInfo::default())
+}
+
+pub(super) fn pull_config(f: &mut Fields<'_>, p: &mut Problems) -> Option<PullConfig> {
+    let mut inner = f.inner("pullConfig", p)?;
+    let secret = inner.text("secret", p);
+    if secret.is_none() {
+        p.rule(
+            inner.at("secret"),
+            "is undefined; name one of the app's secrets that holds a config.json of Docker",
+        );
+    }
+    inner.finish(p);
+    secret.map(|secret| PullConfig { secret })
+}
+
+fn volumes(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Volume> {
+    let mut volumes = Vec::new();
+    for (i, value) in f.list("volumes", p).into_iter().flatten().enumerate() {
+        if let Some(inner) = Fields::of(format!("/container/volumes({i})"), value, p) {
+            volumes.extend(volume(inner, p));
+        }
+    }
+    volumes
+}
+
+fn goes_up(path: &str) -> bool {
+    path.split('/').any(|part| part == "..")
+}
+
+/// Where a container finds a volume.
+pub(super) fn path_inside(f: &mut Fields<'_>, key: &'static str, p: &mut Problems) -> String {
+    let path = f.text(key, p).unwrap_or_default();
+    if path.trim_matches('/').is_empty() || goes_up(&path) {
+        p.rule(f.at(key), "must be a path in the container, without \"..\"");
+    }
+    path.trim_start_matches("./").to_owned()
+}
+
+fn volume(mut f: Fields<'_>, p: &mut Problems) -> Option<Volume> {
+    let container_path = path_inside(&mut f, "containerPath", p);
+    let host_path = f.text("hostPath", p).filter(|path| !path.is_empty());
+    let secret = f.text("secret", p);
+    let mode = mode(&mut f, p);
+    let persistent = f.inner("persistent", p);
+    let persistent = persistent.map(|inner| persistent_of(inner, &container_path, mode, p));
+    let external = f.inner("external", p).map(|inner| external::read(inner, p));
+    let at = f.at("hostPath");
+    f.finish(p);
+    match (host_path, secret) {
+        _ if external.is_some() => Some(Volume::External {
+            container_path,
+            mode,
+            external: external??,
+        }),
+        (None, None) if persistent.is_some() => persistent.map(|persistent| Volume::Persistent {
+            container_path,
+            mode,
+            persistent,
+        }),
+        (Some(_), Some(_)) => {
+            p.rule(at, "give hostPath or secret, not both");
+            None
+        }
+        (None, Some(secret)) => Some(Volume::Secret {
+            container_path,
+            secret,
+        }),
+        (Some(host_path), None) => {
+            if !host_path.starts_with('/') && goes_up(&host_path) {
+                p.rule(at, "must be absolute, or a path in the sandbox");
+            }
+            Some(Volume::Host {
+                container_path,
+                host_path,
+                mode,
+            })
+        }
+        (None, None) => {
+            let said = "is undefined; name a file or folder of the machine, or by a relative path \
+                        one of the sandbox";
+            p.rule(at, said);
+            None
+        }
+    }
+}
+
+/// What Mesos names is the agent's own disk; others are refused.
+pub(super) fn persistent_of(
+    mut f: Fields<'_>,
+    path: &str,
+    mode: Mode,
+    p: &mut Problems,
+) -> Persistent {
+    let size = f.whole("size", (1, 1 << 40), p);
+    if size.is_none() && f.any("size").is_none() {
+        p.rule(f.at("size"), "is undefined; give the MiB that it may hold");
+    }
+    let kind = f.text("type", p).unwrap_or_else(|| "root".to_owned());
+    if kind != "root" {
+        let said = "disks of their own are not supported yet; leave the type out";
+        p.rule(f.at("type"), said);
+    }
+    for key in ["constraints", "maxSize", "profileName"] {
+        let said = "only disks of their own have it, which are not supported yet; leave it out";
+        f.unsupported(key, says_nothing, said, p);
+    }
+    if path.contains(['/', '#']) || path.len() > 100 || mode != Mode::Rw {
+        let said = "a persistent volume is a writable folder of the sandbox: give it a plain name, \
+                    and map that with a second volume whose hostPath it is";
+        p.rule(f.at("").trim_end_matches("/persistent/"), said);
+    }
+    f.finish(p);
+    Persistent {
+        size: size.unwrap_or(1),
+        kind,
+    }
+}
+
+/// `residency`, which comes with persistent volumes.
+pub(super) fn residency(f: &mut Fields<'_>, has: bool, p: &mut Problems) -> Option<Residency> {
+    let mut residency = Residency {
+        relaunch_escalation_timeout_seconds: 3600,
+        task_lost_behavior: "WAIT_FOREVER".to_owned(),
+    };
+    if let Some(mut inner) = f.inner("residency", p) {
+        if !has {
+            p.ignored(
+                "/residency",
+                "is ignored, because the app has no persistent volume in container.volumes",
+            );
+        }
+        let timeout = inner.whole("relaunchEscalationTimeoutSeconds", (0, SECONDS_MAX), p);
+        residency.relaunch_escalation_timeout_seconds = timeout.unwrap_or(3600);
+        if inner.text("taskLostBehavior", p).as_deref() == Some("RELAUNCH_AFTER_TIMEOUT") {
+            let said = "an instance waits for its data as long as it takes; this is ignored";
+            p.ignored(inner.at("taskLostBehavior"), said);
+        }
+        inner.finish(p);
+    }
+    has.then_some(residency)
+}
+
+fn mode(f: &mut Fields<'_>, p: &mut Problems) -> Mode {
+    match f.text("mode", p).as_deref() {
+        None | Some("RW") => Mode::Rw,
+        Some("RO") => Mode::Ro,
+        Some(other) => {
+            p.rule(f.at("mode"), format!("must be RW or RO, got {other:?}"));
+            Mode::Ro
+        }
+    }
+}
+
+/// `secrets`: what container and environment use, and where it is kept.
+pub(super) fn secrets(
+    f: &mut Fields<'_>,
+    container: Option<&Container>,
+    env: &BTreeMap<String, Variable>,
+    p: &mut Problems,
+) -> BTreeMap<String, Secret> {
+    let mut secrets = BTreeMap::new();
+    for (name, value) in f.object("secrets", p).into_iter().flatten() {
+        let Some(mut inner) = Fields::of(format!("/secrets/{name}"), value, p) else {
+            continue;
+        };
+        let source = inner.text("source", p).unwrap_or_default();
+        let is_path = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
+        if !source.trim_start_matches('/').split('/').all(is_path) {
+            p.rule(
+                inner.at("source"),
+                "must be the path of a file below the folder of secrets, such as db/password",
+            );
+        }
+        inner.finish(p);
+        secrets.insert(name.clone(), Secret { source });
+    }
+    for (at, name) in secret::used(container, env) {
+        if !secrets.contains_key(name) {
+            p.rule(at, format!("{name:?} is not among the app's secrets"));
+        }
+    }
+    secrets
+}

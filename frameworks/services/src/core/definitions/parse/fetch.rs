@@ -1,0 +1,91 @@
+//! `fetch` and its elder twin `uris`: files to bring into the sandbox.
+
+use crate::core::answer::Problems;
+use crate::core::app::Fetch;
+use crate::core::json::Fields;
+
+pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Fetch> {
+    let mut uris = f.texts("uris", p).filter(|uris| !uris.is_empty());
+    let list = f
+        .any("fetch")
+        .and_then(|list| list.as_array())
+        .filter(|list| !list.is_empty());
+    if let (Some(given), Some(list)) = (&uris, list) {
+        // Answers of Marathon before 1.5 say the same in both, and people saved these.
+        let fetched = |uri: &String| list.iter().any(|file| file["uri"] == uri.as_str());
+        if given.len() != list.len() || !given.iter().all(fetched) {
+            p.rule("/uris", "uris and fetch name other files; give one of them");
+        }
+        uris = None;
+    }
+    let mut files = Vec::new();
+    for (i, uri) in uris.into_iter().flatten().enumerate() {
+        let file = Fetch {
+            uri,
+            extract: true,
+            executable: false,
+            cache: false,
+            dest_path: None,
+        };
+        check_fetch(&format!("/uris({i})"), &file, p);
+        files.push(file);
+    }
+    files.extend(self::files(f, "fetch", p));
+    files
+}
+
+/// A list of files, each with how it is brought.
+pub(super) fn files(f: &mut Fields<'_>, key: &'static str, p: &mut Problems) -> Vec<Fetch> {
+    let files = f.each(key, p, |f, p| {
+        let Some(uri) = f.text("uri", p) else {
+            p.rule(f.at("uri"), "is undefined; name the file to bring");
+            return None;
+        };
+        // Until Marathon 1.4 it was `outputFile`.
+        let [name, older] = ["destPath", "outputFile"].map(|key| f.text(key, p));
+        let file = Fetch {
+            uri,
+            extract: f.flag("extract", p).unwrap_or(true),
+            executable: f.flag("executable", p).unwrap_or(false),
+            cache: f.flag("cache", p).unwrap_or(false),
+            dest_path: name.or(older),
+        };
+        check_fetch(f.at("").trim_end_matches('/'), &file, p);
+        Some(file)
+    });
+    files.into_iter().flatten().collect()
+}
+
+/// Whether the part of a URL after its scheme starts with a host that an agent could contact.
+fn has_host(rest: &str) -> bool {
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let host = authority.trim_end().rsplit('@').next().unwrap_or_default();
+    host.parse::<http::uri::Authority>().is_ok()
+}
+
+fn check_fetch(at: &str, file: &Fetch, p: &mut Problems) {
+    let known = ["/", "file:///", "http://", "https://"];
+    if !known.iter().any(|start| file.uri.starts_with(start)) {
+        p.rule(
+            at,
+            format!(
+                "{:?} cannot be fetched yet; give an absolute path, file:///, http:// or https://",
+                file.uri.chars().take(80).collect::<String>()
+            ),
+        );
+    }
+    if let Some(("http" | "https", rest)) = file.uri.split_once("://")
+        && !has_host(rest)
+    {
+        let shown: String = file.uri.chars().take(80).collect();
+        p.rule(
+            at,
+            format!("{shown:?} has no valid host; use a URL such as https://HOST/FILE"),
+        );
+    }
+    if let Some(dest) = &file.dest_path
+        && (dest.is_empty() || dest.starts_with('/') || dest.split('/').any(|part| part == ".."))
+    {
+        p.rule(at, "destPath must be a path below the sandbox");
+    }
+}

@@ -1,0 +1,197 @@
+//! `networks`, and what said it before Marathon 1.5: `ipAddress` and `container.docker.network`.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+
+use super::mappings;
+use super::start::labels;
+use crate::core::answer::Problems;
+use crate::core::container::{Network, NetworkMode, PortMapping};
+use crate::core::container_info::BRIDGE;
+use crate::core::json::{Fields, is_empty};
+
+/// Mesos' name for a bridge, where it was the operator's to make one.
+const MESOS_BRIDGE: &str = "mesos-bridge";
+
+/// What a definition says of networks.
+pub(super) struct Given {
+    /// One network.
+    pub(super) network: Network,
+    /// Ports that `ipAddress` names.
+    pub(super) ports: Option<Vec<PortMapping>>,
+}
+
+/// What `ipAddress` says.
+#[derive(Default)]
+struct IpAddress {
+    name: Option<String>,
+    labels: BTreeMap<String, String>,
+    ports: Option<Vec<PortMapping>>,
+}
+
+/// Reads all forms; `docker` has the fields of the container's `docker`.
+pub(super) fn read(
+    f: &mut Fields<'_>,
+    mut docker: Option<&mut Fields<'_>>,
+    p: &mut Problems,
+) -> Given {
+    let network = read_networks(f, p);
+    let ip_address = ip_address(f, p);
+    let word = docker.as_mut().and_then(|docker| docker.text("network", p));
+    // Docker users named their network by an option.
+    let named = docker.as_mut().and_then(|docker| option_net(docker));
+    let older = older(word.as_deref(), ip_address.as_ref(), named, p);
+    if let (Some(network), Some(older)) = (&network, &older)
+        && network != older
+    {
+        p.rule(
+            "/networks",
+            "give networks or the older ipAddress and container.docker.network, not both",
+        );
+    }
+    let network = network.or(older);
+    Given {
+        network: network.unwrap_or_else(|| Network::of(NetworkMode::Host, None)),
+        ports: ip_address.and_then(|ip| ip.ports),
+    }
+}
+
+/// Whether a definition wants a network of its own.
+pub(super) fn is_own(definition: &Map<String, Value>) -> bool {
+    let whole = Value::Object(definition.clone());
+    // What is wrong with it is told when it is read for good.
+    let p = &mut Problems::default();
+    let Some(mut fields) = Fields::of("", &whole, p) else {
+        return false;
+    };
+    let mut docker = fields
+        .inner("container", p)
+        .and_then(|mut container| container.inner("docker", p));
+    read(&mut fields, docker.as_mut(), p).network.mode != NetworkMode::Host
+}
+
+pub(super) fn read_networks(f: &mut Fields<'_>, p: &mut Problems) -> Option<Network> {
+    let list = f.list("networks", p)?;
+    let mut networks = Vec::new();
+    for (i, network) in list.iter().enumerate() {
+        let Some(mut inner) = Fields::of(format!("/networks({i})"), network, p) else {
+            continue;
+        };
+        let mode = inner.text("mode", p);
+        let name = inner.text("name", p);
+        let labels = labels(&mut inner, "labels", p);
+        let mode = match mode.as_deref() {
+            Some("host") => NetworkMode::Host,
+            Some("container/bridge") => NetworkMode::Bridge,
+            None | Some("container") => NetworkMode::Container,
+            Some(other) => {
+                p.rule(
+                    inner.at("mode"),
+                    format!("must be host, container/bridge or container, got {other:?}"),
+                );
+                NetworkMode::Host
+            }
+        };
+        if name.is_some() && mode != NetworkMode::Container {
+            p.rule(
+                inner.at("name"),
+                "only a network of mode \"container\" has a name",
+            );
+        }
+        inner.finish(p);
+        networks.push(match mode {
+            NetworkMode::Container => Network {
+                labels,
+                ..called(name)
+            },
+            mode => Network {
+                labels,
+                ..Network::of(mode, None)
+            },
+        });
+    }
+    let has_host = networks.iter().any(|n| n.mode == NetworkMode::Host);
+    if networks.len() > 1 {
+        p.rule(
+            "/networks",
+            if has_host {
+                "host networking cannot be combined with another network"
+            } else {
+                "several networks of one app are not supported yet; name the one that others reach \
+                 it by"
+            },
+        );
+    }
+    networks.into_iter().next()
+}
+
+/// A network by its name. Marathon wants to be told which one those mean that name none; here that is
+/// the bridge that every agent has.
+fn called(name: Option<String>) -> Network {
+    match name.as_deref() {
+        Some("host") => Network::of(NetworkMode::Host, None),
+        Some(MESOS_BRIDGE) => Network::of(NetworkMode::Bridge, None),
+        name => Network::of(NetworkMode::Container, Some(name.unwrap_or(BRIDGE))),
+    }
+}
+
+fn ip_address(f: &mut Fields<'_>, p: &mut Problems) -> Option<IpAddress> {
+    let mut inner = f.inner("ipAddress", p)?;
+    let name = inner.text("networkName", p);
+    let labels = labels(&mut inner, "labels", p);
+    if inner.any("groups").is_some_and(|groups| !is_empty(groups)) {
+        let said = "groups of networks mean nothing here and are ignored";
+        p.ignored(inner.at("groups"), said);
+    }
+    let mut ports = None;
+    if let Some(mut discovery) = inner.inner("discovery", p) {
+        let at = discovery.at("ports");
+        let list = discovery.list("ports", p).filter(|list| !list.is_empty());
+        ports = list.map(|list| mappings::discovered(&at, list, p));
+        discovery.finish(p);
+    }
+    inner.finish(p);
+    Some(IpAddress {
+        name,
+        labels,
+        ports,
+    })
+}
+
+/// The option `net` or `network` of `docker run`.
+fn option_net(docker: &mut Fields<'_>) -> Option<String> {
+    let parameters = docker.any("parameters")?.as_array()?;
+    let mut options = parameters.iter();
+    let net = options.find(|o| matches!(o["key"].as_str(), Some("net" | "network")));
+    Some(net?["value"].as_str()?.to_owned())
+}
+
+/// The older words in the newer, as Marathon translates them.
+fn older(
+    docker: Option<&str>,
+    ip: Option<&IpAddress>,
+    named: Option<String>,
+    p: &mut Problems,
+) -> Option<Network> {
+    if docker.is_none() && ip.is_none() {
+        return None;
+    }
+    let labels = ip.map(|ip| ip.labels.clone()).unwrap_or_default();
+    let name = ip.and_then(|ip| ip.name.clone());
+    let network = match docker {
+        Some("HOST") => return Some(Network::of(NetworkMode::Host, None)),
+        Some("NONE") => Network::of(NetworkMode::Container, Some("none")),
+        Some("BRIDGE") => Network::of(NetworkMode::Bridge, None),
+        Some("USER") => called(name.or(named)),
+        None => called(name),
+        Some(other) => {
+            p.rule(
+                "/container/docker/network",
+                format!("must be HOST, BRIDGE, USER or NONE, got {other:?}"),
+            );
+            return None;
+        }
+    };
+    Some(Network { labels, ..network })
+}

@@ -1,0 +1,132 @@
+//! `ports` and `portDefinitions`: twins of which one is given, or both alike.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::start::labels;
+use crate::core::answer::Problems;
+use crate::core::app::PortDefinition;
+use crate::core::json::Fields;
+
+/// The most ports of one instance.
+pub(super) const PORTS_MAX: usize = 1000;
+
+/// What an app on the host's network has that says nothing of ports.
+pub(super) fn default() -> Vec<PortDefinition> {
+    vec![plain(0, Some("default"))]
+}
+
+fn plain(port: u16, name: Option<&str>) -> PortDefinition {
+    PortDefinition {
+        labels: BTreeMap::new(),
+        name: name.map(str::to_owned),
+        port,
+        protocol: "tcp".to_owned(),
+    }
+}
+
+pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Option<Vec<PortDefinition>> {
+    let legacy = f.list("ports", p).map(|list| {
+        let mut numbers = Vec::new();
+        for (i, value) in list.iter().enumerate() {
+            match port(value) {
+                Some(port) => numbers.push(port),
+                None => p.rule(format!("/ports({i})"), "must be a port between 0 and 65535"),
+            }
+        }
+        numbers
+    });
+    let given = f.list("portDefinitions", p).map(|list| {
+        let each = list.iter().enumerate();
+        each.filter_map(|(i, v)| read_port(i, v, p))
+            .collect::<Vec<_>>()
+    });
+    let definitions = match (given, legacy) {
+        (Some(given), Some(legacy)) => {
+            let ports: Vec<u16> = given.iter().map(|d| d.port).collect();
+            if ports != legacy {
+                p.rule(
+                    "/ports",
+                    "give ports or portDefinitions, not both with different ports",
+                );
+            }
+            given
+        }
+        (Some(given), None) => given,
+        (None, Some(legacy)) => legacy.into_iter().map(|port| plain(port, None)).collect(),
+        (None, None) => return None,
+    };
+    if definitions.len() > PORTS_MAX {
+        p.rule(
+            "/portDefinitions",
+            format!(
+                "has {} ports, at most {PORTS_MAX} are accepted",
+                definitions.len()
+            ),
+        );
+    }
+    let mut names = BTreeSet::new();
+    let mut numbers = BTreeSet::new();
+    for definition in &definitions {
+        if let Some(name) = &definition.name
+            && !names.insert(name.clone())
+        {
+            p.rule(
+                "/portDefinitions",
+                format!("port names must be unique, {name:?} is given twice"),
+            );
+        }
+        if definition.port != 0 && !numbers.insert(definition.port) {
+            p.rule(
+                "/portDefinitions",
+                format!("ports must be unique, {} is given twice", definition.port),
+            );
+        }
+    }
+    Some(definitions)
+}
+
+/// A port, `8080` or `8080.0`.
+fn port(value: &Value) -> Option<u16> {
+    // A whole number prints without its point.
+    value.as_f64()?.to_string().parse().ok()
+}
+
+fn read_port(i: usize, value: &Value, p: &mut Problems) -> Option<PortDefinition> {
+    let mut inner = Fields::of(format!("/portDefinitions({i})"), value, p)?;
+    let port = inner.whole("port", (0, 65_535), p).unwrap_or(0);
+    let definition = PortDefinition {
+        labels: labels(&mut inner, "labels", p),
+        name: name(&mut inner, p),
+        port: u16::try_from(port).unwrap_or(0),
+        protocol: protocol(&mut inner, p),
+    };
+    inner.finish(p);
+    Some(definition)
+}
+
+/// The protocol of a port, TCP unless it says another.
+pub(super) fn protocol(f: &mut Fields<'_>, p: &mut Problems) -> String {
+    let protocol = f.text("protocol", p).unwrap_or_else(|| "tcp".to_owned());
+    if !matches!(protocol.as_str(), "tcp" | "udp" | "udp,tcp" | "tcp,udp") {
+        p.rule(
+            f.at("protocol"),
+            format!("must be tcp, udp or udp,tcp, got {protocol:?}"),
+        );
+    }
+    protocol
+}
+
+/// The name of a port.
+pub(super) fn name(f: &mut Fields<'_>, p: &mut Problems) -> Option<String> {
+    let name = f.text("name", p)?;
+    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    if name.is_empty() || name.len() > 63 || !name.chars().all(plain) {
+        p.rule(
+            f.at("name"),
+            "must fully match regular expression '^[a-z0-9-]{1,63}$'",
+        );
+    }
+    Some(name)
+}

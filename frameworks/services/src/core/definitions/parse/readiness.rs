@@ -1,0 +1,79 @@
+//! `readinessChecks`: when a new instance counts in a deployment.
+
+use super::SECONDS_MAX;
+use crate::core::answer::Problems;
+use crate::core::app::ReadinessCheck;
+use crate::core::json::Fields;
+
+/// Reads them for an app whose ports have these names.
+pub(super) fn read(f: &mut Fields<'_>, names: &[&str], p: &mut Problems) -> Vec<ReadinessCheck> {
+    let given = f.list("readinessChecks", p).into_iter().flatten();
+    let mut checks = Vec::new();
+    for (i, value) in given.enumerate() {
+        let Some(mut c) = Fields::of(format!("/readinessChecks({i})"), value, p) else {
+            continue;
+        };
+        if i > 0 {
+            p.rule("/readinessChecks", "at most one readiness check is allowed");
+        }
+        let protocol = c.text("protocol", p).unwrap_or_else(|| "HTTP".to_owned());
+        if !matches!(protocol.as_str(), "HTTP" | "HTTPS") {
+            p.rule(c.at("protocol"), "must be HTTP or HTTPS");
+        }
+        let port_name = c.text("portName", p);
+        let port_name = port_name.unwrap_or_else(|| "http-api".to_owned());
+        if !names.contains(&port_name.as_str()) {
+            let there = match names {
+                [] => "none has a name".to_owned(),
+                names => format!("there are {}", names.join(", ")),
+            };
+            p.rule(
+                c.at("portName"),
+                format!("no port of the app is called {port_name:?}; {there}"),
+            );
+        }
+        let path = super::checks::path(&mut c, p).unwrap_or_else(|| "/".to_owned());
+        let interval_seconds = c
+            .whole("intervalSeconds", (1, SECONDS_MAX), p)
+            .unwrap_or(30);
+        let timeout_seconds = c.whole("timeoutSeconds", (1, SECONDS_MAX), p).unwrap_or(10);
+        if timeout_seconds >= interval_seconds {
+            p.rule(
+                c.at("timeoutSeconds"),
+                format!(
+                    "must be less than intervalSeconds ({interval_seconds}), got {timeout_seconds}"
+                ),
+            );
+        }
+        let codes = c.list("httpStatusCodesForReady", p).map(|codes| {
+            let code = |code: &serde_json::Value| {
+                let code = code.as_u64().and_then(|code| u16::try_from(code).ok());
+                code.filter(|code| (100..=999).contains(code))
+            };
+            codes.iter().map(code).collect::<Option<Vec<u16>>>()
+        });
+        if codes
+            .as_ref()
+            .is_some_and(|codes| codes.as_ref().is_none_or(Vec::is_empty))
+        {
+            p.rule(
+                c.at("httpStatusCodesForReady"),
+                "must be a list of status codes such as [200]",
+            );
+        }
+        checks.push(ReadinessCheck {
+            name: c
+                .text("name", p)
+                .unwrap_or_else(|| "readinessCheck".to_owned()),
+            protocol,
+            path,
+            port_name,
+            interval_seconds,
+            timeout_seconds,
+            http_status_codes_for_ready: codes.flatten().unwrap_or_else(|| vec![200]),
+            preserve_last_response: c.flag("preserveLastResponse", p).unwrap_or(false),
+        });
+        c.finish(p);
+    }
+    checks
+}

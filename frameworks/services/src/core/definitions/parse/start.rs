@@ -1,0 +1,176 @@
+//! What a task is started with: `cmd` or `args`, `env`, `user`, and labels, which join the
+//! environment.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::core::answer::Problems;
+use crate::core::json::{Fields, is_empty, kind};
+use crate::core::secret::Variable;
+
+/// Linux' MAX_ARG_STRLEN: a longer argument or variable, its NUL included, cannot be handed to any
+/// program.
+const TEXT_LEN_MAX: usize = 128 * 1024 - 1;
+
+/// `cmd` or `args`; where an image has a program of its own, neither is needed.
+pub(super) fn command(
+    f: &mut Fields<'_>,
+    has_image: bool,
+    p: &mut Problems,
+) -> (Option<String>, Option<Vec<String>>) {
+    // Forms leave an empty one behind where the image says what runs.
+    let cmd = f
+        .text("cmd", p)
+        .filter(|cmd| !(has_image && cmd.is_empty()));
+    let args = f.texts("args", p).filter(|args| !args.is_empty());
+    // What has the wrong type was told already.
+    let given = |value: Option<&Value>| value.is_some_and(|value| !is_empty(value));
+    let is_wrong = given(f.any("cmd")) || given(f.any("args"));
+    match (&cmd, &args) {
+        (None, None) if is_wrong || has_image => {}
+        (Some(_), Some(_)) => p.rule("/", "give cmd or args, not both"),
+        (None, None) => p.rule("/", "give a command to run: cmd (a shell line) or args"),
+        (Some(line), None) if line.chars().count() < 2 => {
+            p.rule("/cmd", "must be longer than 1 character");
+        }
+        _ => {}
+    }
+    let line = cmd.iter().map(|cmd| ("/cmd".to_owned(), cmd));
+    let each = args.iter().flatten().enumerate();
+    for (at, text) in line.chain(each.map(|(i, arg)| (format!("/args({i})"), arg))) {
+        if text.len() > TEXT_LEN_MAX {
+            p.rule(at, too_long_text(text.len()));
+        }
+    }
+    let nul = |text: &str| text.contains('\0');
+    if cmd.as_deref().is_some_and(nul) {
+        p.rule("/cmd", "must not hold the character NUL");
+    }
+    if let Some(args) = &args {
+        if args.iter().any(|a| nul(a)) {
+            p.rule("/args", "must not hold the character NUL");
+        }
+        if !has_image && args.first().is_some_and(String::is_empty) {
+            p.rule("/args(0)", "names the program and must not be empty");
+        }
+    }
+    (cmd, args)
+}
+
+/// Refuses a text that cannot be handed to a program.
+pub(super) fn check_text(at: &str, text: &str, p: &mut Problems) {
+    if text.len() > TEXT_LEN_MAX {
+        p.rule(at, too_long_text(text.len()));
+    } else if text.contains('\0') {
+        p.rule(at, "must not hold the character NUL");
+    }
+}
+
+/// The path of a custom executor; empty for the agent's own.
+pub(super) fn executor(f: &mut Fields<'_>, p: &mut Problems) -> String {
+    let path = f
+        .text("executor", p)
+        .filter(|path| path != "//cmd")
+        .unwrap_or_default();
+    check_text("/executor", &path, p);
+    if path.contains("//") || path.ends_with('/') {
+        p.rule("/executor", "must be //cmd or the path of a program");
+    }
+    path
+}
+
+pub(super) fn user(f: &mut Fields<'_>, p: &mut Problems) -> Option<String> {
+    let user = f.text("user", p).filter(|user| !user.is_empty())?;
+    let plain = |c: char| c.is_ascii_alphanumeric() || "_-.$".contains(c);
+    if user.len() > 64 || !user.chars().all(plain) {
+        p.rule(f.at("user"), "must be the name of a Unix user");
+    }
+    Some(user)
+}
+
+pub(super) fn labels(
+    f: &mut Fields<'_>,
+    key: &'static str,
+    p: &mut Problems,
+) -> BTreeMap<String, String> {
+    let mut labels = BTreeMap::new();
+    for (name, value) in f.object(key, p).into_iter().flatten() {
+        match value {
+            // In a task's environment a NUL stands for a secret.
+            Value::String(text) if text.contains('\0') => p.rule(
+                format!("{}/{name}", f.at(key)),
+                "must not hold the character NUL",
+            ),
+            Value::String(text) => {
+                labels.insert(name.clone(), text.clone());
+            }
+            other => p.shape(format!("{}/{name}", f.at(key)), not_quoted(other)),
+        }
+    }
+    labels
+}
+
+pub(super) fn env(
+    f: &mut Fields<'_>,
+    key: &'static str,
+    p: &mut Problems,
+) -> BTreeMap<String, Variable> {
+    let mut env = BTreeMap::new();
+    for (name, value) in f.object(key, p).into_iter().flatten() {
+        let at = format!("{}/{name}", f.at(key));
+        if name.trim().is_empty() || name.contains(['=', '\0']) {
+            p.rule(
+                at.clone(),
+                "the name of a variable must not be empty nor hold `=` or NUL",
+            );
+        }
+        match value {
+            Value::String(text) if text.contains('\0') => {
+                p.rule(at, "must not hold the character NUL");
+            }
+            Value::String(text) if name.len() + 1 + text.len() > TEXT_LEN_MAX => {
+                p.rule(at, too_long_text(name.len() + 1 + text.len()));
+            }
+            Value::String(text) => {
+                env.insert(name.clone(), Variable::Text(text.clone()));
+            }
+            Value::Object(_) => {
+                let secret = Fields::of(at, value, p).and_then(|inner| secret(inner, p));
+                env.extend(secret.map(|secret| (name.clone(), Variable::Secret { secret })));
+            }
+            Value::Null => {}
+            other => p.shape(at, not_quoted(other)),
+        }
+    }
+    env
+}
+
+/// `{"secret": NAME}` instead of a text.
+fn secret(mut f: Fields<'_>, p: &mut Problems) -> Option<String> {
+    let secret = f.text("secret", p);
+    if secret.is_none() {
+        p.rule(
+            f.at("secret"),
+            "is undefined; name one of the app's secrets",
+        );
+    }
+    f.finish(p);
+    secret
+}
+
+/// What to say of a value that had better be a text.
+fn not_quoted(value: &Value) -> String {
+    let hint = match value {
+        Value::Number(_) | Value::Bool(_) => format!("; write \"{value}\""),
+        _ => String::new(),
+    };
+    format!("expected a string, got {}{hint}", kind(value))
+}
+
+fn too_long_text(len: usize) -> String {
+    format!(
+        "has {len} bytes, and Linux hands at most {TEXT_LEN_MAX} to a program in one argument or \
+         variable; put it into a file and name that in fetch"
+    )
+}

@@ -1,0 +1,400 @@
+//! What is wanted against what runs: new instances, kills, the progress of deployments.
+//!
+//! Everything is derived anew from the present state, so that a restarted process continues
+//! where the last one stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use allotment_framework_sdk::Call;
+use allotment_framework_sdk::api::TaskState;
+use allotment_types::Timestamp;
+
+use crate::core::app::App;
+use crate::core::deployment::{Deployment, Kind};
+use crate::core::id::{self, AppId, InstanceId, Version};
+use crate::core::instance::{Goal, Instance};
+use crate::core::rolling::{self, Census};
+use crate::core::spread;
+use crate::core::{Core, Link, OfferMode};
+
+impl Core {
+    /// Brings everything that changed to rest and tells the master whether offers are wanted.
+    pub(in crate::core) fn settle(&mut self, now: Timestamp) {
+        loop {
+            while let Some(app) = self.dirty.pop_first() {
+                self.converge(now, &app);
+                self.app_demands.remove(&app);
+                self.update_budget(&app);
+            }
+            if !self.advance_deployments() {
+                break;
+            }
+        }
+        self.ask_about_tags();
+        self.settle_offer_mode(now);
+        self.answer_who_asks_us_to_leave();
+    }
+
+    fn converge(&mut self, now: Timestamp, app: &AppId) {
+        if self.held.get(app).is_some_and(Option::is_none) {
+            return;
+        }
+        let Some(spec) = self.current(app) else {
+            let to_stop: Vec<_> = self.fleet(app).map(|i| i.id.clone()).collect();
+            for id in to_stop {
+                self.stop_instance(now, app, &id);
+            }
+            return;
+        };
+        // Either has volumes that an old and a new instance cannot have at once.
+        if spec.is_resident()
+            || spec
+                .container
+                .iter()
+                .any(|c| c.exclusive_volumes().next().is_some())
+        {
+            self.converge_resident(now, &spec);
+        } else if self.is_restarting(app) || self.is_leaving(app) {
+            self.converge_rolling(now, &spec);
+        } else {
+            self.converge_steady(now, &spec);
+        }
+        self.refresh_waiting(&spec);
+        let waits = self.fleet(app).any(|i| i.task.is_none());
+        if let Some(state) = self.apps.get_mut(app) {
+            if waits {
+                state.funnel.begin(now);
+            } else {
+                state.funnel.end();
+                state.no_room = None;
+            }
+        }
+    }
+
+    pub(in crate::core) fn is_restarting(&self, app: &AppId) -> bool {
+        self.deployments
+            .values()
+            .any(|deployment| deployment.doing(app) == Some(Kind::Restart))
+    }
+
+    /// Whether instances are on agents that will soon be away.
+    fn is_leaving(&self, app: &AppId) -> bool {
+        self.absences.any_soon() && self.fleet(app).any(|i| self.is_on_its_way(i))
+    }
+
+    /// Whether an instance is on an agent that will soon be away.
+    fn is_on_its_way(&self, instance: &Instance) -> bool {
+        let task = instance.task.as_ref();
+        task.is_some_and(|task| self.absences.is_soon(&task.agent))
+    }
+
+    /// The configuration that stays while an app is restarted.
+    pub(in crate::core) fn kept_config(&self, spec: &App) -> Option<Version> {
+        let config = spec.version_info.last_config_change_at;
+        self.is_restarting(&spec.id).then_some(config)
+    }
+
+    /// Whether an instance is to be replaced: in a restart when it has another configuration than
+    /// the one that is `kept`, and always when its agent will soon be away.
+    pub(in crate::core) fn is_outgoing(&self, instance: &Instance, kept: Option<Version>) -> bool {
+        kept.is_some_and(|kept| instance.config() != kept) || self.is_on_its_way(instance)
+    }
+
+    /// As many as wanted, of whatever configuration.
+    pub(in crate::core) fn converge_steady(&mut self, now: Timestamp, spec: &Arc<App>) {
+        let active: Vec<&Instance> = self
+            .fleet(&spec.id)
+            .filter(|i| i.goal == Goal::Run && !i.is_inactive())
+            .collect();
+        let wanted = usize::try_from(spec.instances).unwrap_or(usize::MAX);
+        if active.len() < wanted {
+            let missing = wanted - active.len();
+            self.want_more(spec, missing);
+            return;
+        }
+        let surplus = active.len() - wanted;
+        if surplus == 0 {
+            return;
+        }
+        let to_stop = spread::surplus(spec, active, surplus);
+        for id in to_stop {
+            self.stop_instance(now, &spec.id, &id);
+        }
+    }
+
+    fn converge_rolling(&mut self, now: Timestamp, spec: &Arc<App>) {
+        let kept = self.kept_config(spec);
+        let mut census = Census::default();
+        let (mut unready, mut ready, mut fresh) = (Vec::new(), Vec::new(), Vec::new());
+        let mut never_launched = Vec::new();
+        for instance in self.fleet(&spec.id) {
+            let dying = instance.goal == Goal::Stop;
+            let old = self.is_outgoing(instance, kept);
+            if dying {
+                census.dying += 1;
+            } else if old && instance.task.is_none() {
+                never_launched.push(instance.id.clone());
+            } else if old && instance.is_ready() {
+                census.old_ready += 1;
+                ready.push(instance);
+            } else if old {
+                census.old_unready += 1;
+                unready.push(instance);
+            } else if !instance.is_inactive() {
+                census.new_all += 1;
+                census.new_ready += u32::from(instance.is_ready());
+                fresh.push(instance);
+            }
+        }
+        let moves = rolling::moves(&spec.upgrade_strategy, spec.instances, census);
+        let mut to_stop = never_launched;
+        for (list, count) in [
+            (unready, moves.kill_unready),
+            (ready, moves.kill_ready),
+            (fresh, moves.drop),
+        ] {
+            let count = usize::try_from(count).unwrap_or(usize::MAX);
+            to_stop.extend(spread::surplus(spec, list, count));
+        }
+        for id in to_stop {
+            self.stop_instance(now, &spec.id, &id);
+        }
+        let launch = usize::try_from(moves.launch).unwrap_or(usize::MAX);
+        self.want_more(spec, launch);
+    }
+
+    fn want_more(&mut self, spec: &Arc<App>, count: usize) {
+        for _ in 0..count {
+            let (id, parked) = match self.unpark(&spec.id) {
+                Some((id, parked)) => (id, Some(parked)),
+                None => {
+                    let uuid = id::uuid(&mut self.random);
+                    (InstanceId::new(&spec.id, &uuid), None)
+                }
+            };
+            let instance = Instance {
+                id: id.clone(),
+                app: Arc::clone(spec),
+                incarnation: parked.as_ref().map_or(1, |parked| parked.incarnation),
+                goal: Goal::Run,
+                task: None,
+                home: parked.map(|parked| parked.home),
+            };
+            let is_kept = instance.home.is_some();
+            let fleet = self.fleets.entry(spec.id.clone()).or_default();
+            fleet.insert(id.clone(), instance);
+            if is_kept {
+                self.save_instance(&spec.id, &id);
+            }
+            self.news = true;
+        }
+    }
+
+    /// Instances that still wait are launched with the present definition.
+    fn refresh_waiting(&mut self, spec: &Arc<App>) {
+        for instance in self
+            .fleets
+            .get_mut(&spec.id)
+            .into_iter()
+            .flat_map(|fleet| fleet.values_mut())
+        {
+            if instance.task.is_none() && instance.app.version != spec.version {
+                instance.app = Arc::clone(spec);
+                self.news = true;
+            }
+        }
+    }
+
+    /// Ends an instance for good: at once when it has no task or one that cannot be reached
+    /// (should that return it is unknown, and killed), else through a kill.
+    pub(in crate::core) fn stop_instance(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
+        let Some(instance) = self.instance_mut(app, id) else {
+            return;
+        };
+        match &instance.task {
+            Some(task) if task.state != TaskState::TaskUnreachable => {
+                if instance.goal == Goal::Run {
+                    instance.goal = Goal::Stop;
+                    self.kill_task(now, app, id);
+                    self.save_instance(app, id);
+                }
+            }
+            _ => self.remove_instance(app, id),
+        }
+    }
+
+    pub(in crate::core) fn remove_instance(&mut self, app: &AppId, id: &InstanceId) {
+        if let Some(fleet) = self.fleets.get_mut(app) {
+            let removed = fleet.remove(id);
+            if fleet.is_empty() {
+                self.fleets.remove(app);
+                if !self.apps.contains_key(app) {
+                    let body = serde_json::json!({ "appId": app });
+                    self.tell("app_terminated_event", vec![app.clone()], body);
+                }
+            }
+            if let Some(instance) = removed {
+                self.park(app, instance);
+            }
+        }
+        self.save_instance(app, id);
+        self.dirty.insert(app.clone());
+        self.news = true;
+        self.may_have_left = true;
+    }
+
+    /// Asks the master to end an instance's task, and again until it is over.
+    pub(in crate::core) fn kill_task(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
+        let retry = self.settings.kill_retry;
+        let up = self.link == Link::Up;
+        let Some(instance) = self.instance_mut(app, id) else {
+            return;
+        };
+        let Some(task) = &mut instance.task else {
+            return;
+        };
+        let first = !task.is_dying();
+        task.kill_again_at = Some(now + retry);
+        let live: Vec<_> = task.live().collect();
+        self.counters.killed += u64::from(first);
+        if up {
+            for (task, agent) in live {
+                self.call(Call::Kill {
+                    task,
+                    agent,
+                    grace: None,
+                });
+            }
+        }
+        self.dirty.insert(app.clone());
+    }
+
+    /// Moves deployments on whose step is done; says whether any moved.
+    fn advance_deployments(&mut self) -> bool {
+        let done: Vec<u64> = self
+            .deployments
+            .iter()
+            .filter(|(_, d)| d.current().iter().all(|a| self.is_done(a.kind, &a.app)))
+            .map(|(number, _)| *number)
+            .collect();
+        for number in &done {
+            let Some(deployment) = self.deployments.get_mut(number) else {
+                continue;
+            };
+            let before = deployment.clone();
+            deployment.step += 1;
+            let after = deployment.clone();
+            let apps: Vec<AppId> = deployment.changes.iter().map(|c| c.app.clone()).collect();
+            if deployment.step >= deployment.steps.len() {
+                self.deployments.remove(number);
+            }
+            self.save_deployment(*number);
+            self.tell_deployment("deployment_step_success", &before);
+            let next = if after.step < after.steps.len() {
+                "deployment_info"
+            } else {
+                "deployment_success"
+            };
+            self.tell_deployment(next, &after);
+            for app in apps {
+                self.collect_versions(&app);
+                self.dirty.insert(app);
+            }
+        }
+        if !done.is_empty() {
+            self.hold();
+        }
+        !done.is_empty()
+    }
+
+    /// Finds out anew which apps wait for others.
+    pub(in crate::core) fn hold(&mut self) {
+        let held = self.deployments.values().flat_map(Deployment::held);
+        self.held = held
+            .map(|change| (change.app.clone(), change.meanwhile.clone()))
+            .collect();
+    }
+
+    fn is_done(&self, kind: Kind, app: &AppId) -> bool {
+        if kind == Kind::Start {
+            return true;
+        }
+        if kind == Kind::Stop {
+            return self.fleet(app).next().is_none();
+        }
+        let Some(state) = self.apps.get(app) else {
+            return self.fleet(app).next().is_none();
+        };
+        let config = state.spec.version_info.last_config_change_at;
+        // Whoever replaces an instance on an agent that will be away may wait for long.
+        let leaving = self.is_leaving(app);
+        let mut ready = 0;
+        for instance in self.fleet(app) {
+            if instance.is_inactive() || (leaving && instance.task.is_none()) {
+                continue;
+            }
+            let right = kind != Kind::Restart || instance.config() == config;
+            if !right || !instance.is_ready() {
+                return false;
+            }
+            ready += 1;
+        }
+        ready == state.spec.instances || (leaving && ready > state.spec.instances)
+    }
+
+    /// Whether an app has instances that were launched with an outdated configuration.
+    pub(in crate::core) fn has_stale(&self, app: &AppId) -> bool {
+        self.apps.get(app).is_some_and(|state| {
+            let config = state.spec.version_info.last_config_change_at;
+            self.fleet(app)
+                .any(|i| i.goal == Goal::Run && i.task.is_some() && i.config() != config)
+        })
+    }
+
+    fn settle_offer_mode(&mut self, now: Timestamp) {
+        if self.link != Link::Up {
+            return;
+        }
+        self.say_roles();
+        let clears_out = self.clears_out(now);
+        self.demands.keep_offers = clears_out;
+        self.say_what_waits(now);
+        if !clears_out && !self.wants_offers(now) {
+            if self.offer_mode != OfferMode::Suppressed {
+                self.offer_mode = OfferMode::Suppressed;
+                self.call(Call::Suppress);
+            }
+            self.revive_at = None;
+            self.news = false;
+            return;
+        }
+
+        if self.offer_mode != OfferMode::Revived || self.news {
+            self.revivals
+                .on_revive(now, self.offer_mode != OfferMode::Revived);
+            self.offer_mode = OfferMode::Revived;
+            self.call(Call::Revive);
+        }
+        self.news = false;
+    }
+
+    /// Requests to leave an agent are accepted once nothing of ours is there.
+    fn answer_who_asks_us_to_leave(&mut self) {
+        if !std::mem::take(&mut self.may_have_left)
+            || !self.absences.is_asked()
+            || self.link != Link::Up
+        {
+            return;
+        }
+        let tasks = self.fleets.values().flat_map(BTreeMap::values);
+        let held: BTreeSet<_> = tasks
+            .filter_map(|i| Some(i.task.as_ref()?.agent.clone()))
+            .collect();
+        let offers = self.absences.take_left(|agent| held.contains(agent));
+        if !offers.is_empty() {
+            let refuse_for = Some(self.settings.decline_for);
+            self.call(Call::AcceptInverse { offers, refuse_for });
+        }
+    }
+}

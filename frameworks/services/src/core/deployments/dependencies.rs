@@ -1,0 +1,259 @@
+//! The order in which apps start: each after those that it, or a group around it, depends on.
+//!
+//! Apps fall into layers: those that depend on nothing, then those that depend on these alone, and
+//! so on. A group is two points of the graph, its begin before all that is in it and its end after,
+//! so that a group of many apps that depends on another such group costs one edge.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::core::id::{AppId, GroupId};
+
+/// The layer of each app that depends on something, or that something depends on, from 1.
+pub type Layers = BTreeMap<AppId, usize>;
+
+/// Apps and groups, each with the paths of those that it depends on. Paths that nothing has mean
+/// nothing.
+#[derive(Debug, Default)]
+pub struct Dependencies<'a> {
+    /// All apps.
+    pub apps: BTreeMap<&'a AppId, &'a [String]>,
+    /// The groups that depend on something.
+    pub groups: BTreeMap<&'a GroupId, &'a [String]>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Point {
+    App,
+    Begin,
+    End,
+}
+
+#[derive(Debug)]
+struct Node<'a> {
+    point: Point,
+    path: &'a str,
+    /// What comes after it.
+    next: Vec<usize>,
+    /// How many that come before it are not placed yet.
+    waits_for: usize,
+    layer: usize,
+}
+
+#[derive(Debug, Default)]
+struct Graph<'a> {
+    nodes: Vec<Node<'a>>,
+    groups: BTreeMap<GroupId, (usize, usize)>,
+}
+
+impl<'a> Graph<'a> {
+    fn add(&mut self, point: Point, path: &'a str) -> usize {
+        self.nodes.push(Node {
+            point,
+            path,
+            next: Vec::new(),
+            waits_for: 0,
+            layer: 0,
+        });
+        self.nodes.len() - 1
+    }
+
+    fn order(&mut self, before: usize, after: usize) {
+        if let Some(node) = self.nodes.get_mut(before) {
+            node.next.push(after);
+        }
+        if let Some(node) = self.nodes.get_mut(after) {
+            node.waits_for += 1;
+        }
+    }
+
+    /// The begin and the end of a group; made with those around it.
+    fn group(&mut self, id: &GroupId) -> (usize, usize) {
+        if let Some(known) = self.groups.get(id) {
+            return *known;
+        }
+        let (begin, end) = (self.add(Point::Begin, ""), self.add(Point::End, ""));
+        self.groups.insert(id.clone(), (begin, end));
+        if let Some(around) = id.group() {
+            let around = self.group(&around);
+            self.order(around.0, begin);
+            self.order(end, around.1);
+        }
+        (begin, end)
+    }
+
+    /// Gives every node its layer; whether all have one.
+    fn place(&mut self) -> bool {
+        let free = |(i, node): (usize, &Node<'_>)| (node.waits_for == 0).then_some(i);
+        let mut ready: VecDeque<usize> = self.nodes.iter().enumerate().filter_map(free).collect();
+        let mut n_placed = 0;
+        while let Some(i) = ready.pop_front() {
+            n_placed += 1;
+            let Some(node) = self.nodes.get_mut(i) else {
+                continue;
+            };
+            node.layer += usize::from(node.point == Point::App);
+            let layer = node.layer;
+            for after in std::mem::take(&mut node.next) {
+                if let Some(node) = self.nodes.get_mut(after) {
+                    node.layer = node.layer.max(layer);
+                    node.waits_for -= 1;
+                    if node.waits_for == 0 {
+                        ready.push_back(after);
+                    }
+                }
+            }
+        }
+        n_placed == self.nodes.len()
+    }
+
+    /// The apps of one circle among what could not be placed, each before the one that needs it.
+    fn circle(&self) -> Vec<String> {
+        let is_left = |i: &usize| self.nodes.get(*i).is_some_and(|node| node.waits_for > 0);
+        // Everything that is left waits for something that is left: back from there it never ends.
+        let mut before: BTreeMap<usize, usize> = BTreeMap::new();
+        for (i, node) in self.nodes.iter().enumerate().filter(|(i, _)| is_left(i)) {
+            before.extend(node.next.iter().map(|after| (*after, i)));
+        }
+        let Some(mut at) = before.keys().copied().find(is_left) else {
+            return Vec::new();
+        };
+        let mut seen: BTreeMap<usize, usize> = BTreeMap::new();
+        let mut way = Vec::new();
+        while !seen.contains_key(&at) {
+            seen.insert(at, way.len());
+            way.push(at);
+            let Some(earlier) = before.get(&at) else {
+                break;
+            };
+            at = *earlier;
+        }
+        let first = seen.get(&at).copied().unwrap_or(0);
+        let circle = way.iter().skip(first).filter_map(|i| self.nodes.get(*i));
+        let apps = circle.filter(|node| node.point == Point::App);
+        apps.map(|node| node.path.to_owned()).collect()
+    }
+}
+
+impl Dependencies<'_> {
+    /// The layer of each app.
+    ///
+    /// # Errors
+    /// Apps that wait for each other in a circle, each followed by one that it waits for.
+    pub fn layers(&self) -> Result<Layers, Vec<String>> {
+        if self.groups.is_empty() && self.apps.values().all(|on| on.is_empty()) {
+            return Ok(Layers::new());
+        }
+        let mut graph = Graph::default();
+        let mut apps: BTreeMap<&str, usize> = BTreeMap::new();
+        for id in self.apps.keys() {
+            let (begin, end) = graph.group(&id.group());
+            let app = graph.add(Point::App, id.as_str());
+            graph.order(begin, app);
+            graph.order(app, end);
+            apps.insert(id.as_str(), app);
+        }
+        let of_apps = self.apps.iter().map(|(id, on)| (apps.get(id.as_str()), on));
+        let of_groups = self.groups.iter();
+        let of_groups =
+            of_groups.map(|(id, on)| (graph.groups.get(*id).map(|(begin, _)| begin), on));
+        let mut edges = Vec::new();
+        for (after, on) in of_apps.chain(of_groups) {
+            for path in *on {
+                let app = apps.get(path.as_str());
+                let before = app.or_else(|| Some(&graph.groups.get(path.as_str())?.1));
+                edges.extend(before.copied().zip(after.copied()));
+            }
+        }
+        for (before, after) in edges {
+            graph.order(before, after);
+        }
+        if !graph.place() {
+            return Err(graph.circle());
+        }
+        let placed = self.apps.keys().filter_map(|id| {
+            let node = graph.nodes.get(*apps.get(id.as_str())?)?;
+            Some(((*id).clone(), node.layer))
+        });
+        Ok(placed.collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `/a: /b /c` a line; what ends in a slash is a group.
+    fn layers(text: &str) -> Result<Vec<(String, usize)>, Vec<String>> {
+        let (mut apps, mut groups) = (BTreeMap::new(), BTreeMap::new());
+        for line in text.split(';') {
+            let (id, on) = line.split_once(':').unwrap();
+            let on: Vec<String> = on.split_whitespace().map(str::to_owned).collect();
+            match id.trim().strip_suffix('/') {
+                Some(group) => groups.insert(GroupId::parse(group).unwrap(), on).is_some(),
+                None => apps.insert(AppId::parse(id.trim()).unwrap(), on).is_some(),
+            };
+        }
+        let all = Dependencies {
+            apps: apps.iter().map(|(id, on)| (id, on.as_slice())).collect(),
+            groups: groups.iter().map(|(id, on)| (id, on.as_slice())).collect(),
+        };
+        let layers = all.layers()?;
+        Ok(layers
+            .into_iter()
+            .map(|(id, n)| (id.to_string(), n))
+            .collect())
+    }
+
+    fn layer(layers: &[(String, usize)], app: &str) -> usize {
+        layers.iter().find(|(id, _)| id == app).unwrap().1
+    }
+
+    #[test]
+    fn the_longest_way_counts() {
+        let found = layers("/db:; /cache: /db; /web: /cache /db; /alone:").unwrap();
+        let numbers: Vec<usize> = ["/db", "/cache", "/web", "/alone"]
+            .iter()
+            .map(|app| layer(&found, app))
+            .collect();
+        assert_eq!(numbers, [1, 2, 3, 1]);
+    }
+
+    #[test]
+    fn a_group_stands_for_all_that_is_in_it_on_both_sides() {
+        let found = layers(
+            "/shop/data/db:; /shop/data/deep/log: /shop/data/db; /shop/web/a:; /shop/web/b/c:; \
+             /shop/web/: /shop/data",
+        )
+        .unwrap();
+        assert_eq!(layer(&found, "/shop/data/deep/log"), 2);
+        assert_eq!(layer(&found, "/shop/web/a"), 3);
+        assert_eq!(layer(&found, "/shop/web/b/c"), 3);
+    }
+
+    #[test]
+    fn a_circle_is_named_and_what_is_not_there_is_not_waited_for() {
+        let circle = layers("/a: /b; /b: /c; /c: /a; /d: /a").unwrap_err();
+        assert_eq!(circle.len(), 3, "{circle:?}");
+        assert!(!circle.contains(&"/d".to_owned()));
+        assert!(layers("/x/a: /x").is_err(), "its own group");
+        assert!(layers("/x/a:; /y/b:; /x/: /y; /y/: /x").is_err());
+        assert!(layers("/a: /nobody").is_ok());
+    }
+
+    #[test]
+    fn large_groups_that_depend_on_each_other_cost_no_more_than_their_apps() {
+        let apps: Vec<AppId> = (0..4000)
+            .map(|i| AppId::parse(&format!("/{}/{i}", if i % 2 == 0 { "a" } else { "b" })).unwrap())
+            .collect();
+        let (b, on) = (GroupId::parse("/b").unwrap(), ["/a".to_owned()]);
+        let all = Dependencies {
+            apps: apps.iter().map(|id| (id, [].as_slice())).collect(),
+            groups: BTreeMap::from([(&b, on.as_slice())]),
+        };
+        let layers = all.layers().unwrap();
+        assert!(
+            apps.iter()
+                .all(|id| layers[id] == if id.is_below("/a") { 1 } else { 2 })
+        );
+    }
+}

@@ -1,0 +1,561 @@
+//! What the master and the probes report, and what deadlines bring.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use allotment_framework_sdk::api::{Call, Event, TaskState, Unavailability, Update};
+use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
+use serde_json::json;
+
+use crate::core::id::{AppId, InstanceId, iso};
+use crate::core::instance::{Goal, Instance};
+use crate::core::record::Failure;
+use crate::core::{Core, Effect, Link, OfferMode, probes};
+
+/// The first and the longest pause between two questions about tasks that the master was silent
+/// about.
+const CONFIRM_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+
+/// The most tasks that one question names; an id has up to 255 bytes.
+const ASKED_MAX: usize = 10_000;
+
+impl Core {
+    pub(in crate::core) fn on_event(&mut self, now: Timestamp, event: Event) {
+        match event {
+            Event::Subscribed { framework } => self.on_subscribed(now, framework),
+            Event::Disconnected { reason } | Event::Error(reason) => {
+                self.link = Link::Away { reason };
+                self.offer_mode = OfferMode::Unknown;
+                self.demands.reset();
+                self.tell("scheduler_disconnected_event", Vec::new(), json!({}));
+            }
+            Event::Offers(offers) if offers.is_empty() => {}
+            Event::Offers(offers) => self.on_offers(now, offers),
+            // Offers are answered in the turn in which they come, so none is held.
+            Event::Rescinded(_) => {}
+            Event::Executor {
+                agent,
+                executor,
+                news,
+            } => self.tell_executor(&agent, &executor, &news),
+            Event::InverseOffers(asked) => {
+                for request in asked {
+                    self.on_plan(now, &request.agent, Some(request.unavailability));
+                    self.absences.on_asked(request.id, request.agent);
+                }
+                self.may_have_left = true;
+            }
+            Event::InverseRescinded(offer) => {
+                if let Some(agent) = self.absences.on_rescinded(&offer) {
+                    self.on_plan(now, &agent, None);
+                }
+            }
+            Event::Update(update) => self.on_update(now, &update),
+            Event::AgentLost(agent) => self.forget_agent(&agent),
+            Event::Rejected { call, message } => {
+                if call == "UPDATE_FRAMEWORK" {
+                    self.roles.on_refused(&message);
+                }
+                if call == "ACCEPT" {
+                    self.ask_about(now, |instance| {
+                        instance.task.as_ref().is_some_and(|task| !task.heard)
+                    });
+                }
+            }
+        }
+    }
+
+    fn on_subscribed(&mut self, now: Timestamp, framework: FrameworkId) {
+        self.link = Link::Up;
+        self.offer_mode = OfferMode::Unknown;
+        self.demands.reset();
+        self.absences.on_subscribed(now);
+        self.roles.on_subscribed();
+        let body = json!({ "frameworkId": framework.as_str(), "master": self.settings.master });
+        if self.framework.as_ref() == Some(&framework) {
+            self.tell("scheduler_reregistered_event", Vec::new(), body);
+        } else {
+            self.framework = Some(framework);
+            self.save_framework();
+            self.tell("scheduler_registered_event", Vec::new(), body);
+        }
+        self.reconcile(now);
+        self.confirm = None;
+        let fleets = self.fleets.values_mut();
+        for instance in fleets.flat_map(|fleet| fleet.values_mut()) {
+            if let Some(task) = &mut instance.task {
+                task.unconfirmed = true;
+                self.confirm = Some((now + CONFIRM_PAUSES.0, CONFIRM_PAUSES.0));
+            }
+        }
+        let dying = self.tasks_where(|i| {
+            i.task
+                .as_ref()
+                .is_some_and(crate::core::instance::Task::is_dying)
+        });
+        for (app, id) in dying {
+            self.kill_task(now, &app, &id);
+        }
+    }
+
+    /// What is heard of an agent's planned absence.
+    pub(in crate::core) fn on_plan(
+        &mut self,
+        now: Timestamp,
+        agent: &AgentId,
+        window: Option<Unavailability>,
+    ) {
+        if self.absences.on_plan(now, agent, window) {
+            self.on_absence(agent);
+        }
+    }
+
+    /// An agent is left from now on, or counts again.
+    fn on_absence(&mut self, agent: &AgentId) {
+        let there = |i: &Instance| i.task.as_ref().is_some_and(|task| task.agent == *agent);
+        let apps = self.tasks_where(there).into_iter().map(|(app, _)| app);
+        self.dirty.extend(apps);
+        self.app_demands.clear();
+        self.news = true;
+        self.save_absence(agent);
+    }
+
+    pub(in crate::core) fn on_removed(&mut self) {
+        self.framework = None;
+        self.save_framework();
+        let launched = self.tasks_where(|instance| instance.task.is_some());
+        for (app, id) in launched {
+            let Some(instance) = self.instance_mut(&app, &id) else {
+                continue;
+            };
+            instance.task = None;
+            instance.incarnation = instance.incarnation.saturating_add(1);
+            if instance.goal == Goal::Stop {
+                self.remove_instance(&app, &id);
+            } else {
+                self.save_instance(&app, &id);
+            }
+            self.dirty.insert(app);
+        }
+    }
+
+    /// Asks about tasks, in pieces that fit any message.
+    fn ask(&mut self, asked: Vec<(TaskId, Option<AgentId>)>) {
+        for piece in asked.chunks(ASKED_MAX) {
+            self.call(Call::Reconcile(piece.to_vec()));
+        }
+    }
+
+    /// Asks about every task, and for every task that the master knows.
+    fn reconcile(&mut self, now: Timestamp) {
+        self.reconcile_at = Some(now + self.settings.reconcile_interval);
+        self.ask_about(now, |instance| instance.task.is_some());
+        self.call(Call::Reconcile(Vec::new()));
+    }
+
+    /// Asks again about tasks that the master was silent about when the subscription began: it is
+    /// while it waits for their agents to come back after its own restart, and it does not speak
+    /// up by itself about tasks that it never knew.
+    fn confirm(&mut self, now: Timestamp, pause: Duration) {
+        let fleets = self.fleets.values().flat_map(|fleet| fleet.values());
+        let tasks = fleets.filter_map(|instance| instance.task.as_ref());
+        let unconfirmed = tasks.filter(|task| task.unconfirmed);
+        let asked: Vec<_> = unconfirmed.flat_map(|task| task.live()).collect();
+        self.confirm = None;
+        if !asked.is_empty() {
+            let pause = (pause * 2).min(CONFIRM_PAUSES.1);
+            self.confirm = Some((now + pause, pause));
+            self.ask(asked);
+        }
+    }
+
+    fn ask_about(&mut self, now: Timestamp, which: impl Fn(&Instance) -> bool) {
+        let pause = self.settings.launch_timeout / 10;
+        let mut asked = Vec::new();
+        for instance in self
+            .fleets
+            .values_mut()
+            .flat_map(|fleet| fleet.values_mut())
+        {
+            if !which(instance) {
+                continue;
+            }
+            if let Some(task) = &mut instance.task {
+                if !task.heard {
+                    task.ask_at = Some(now + pause);
+                }
+                asked.extend(task.live());
+            }
+        }
+        self.ask(asked);
+    }
+
+    fn tasks_where(&self, which: impl Fn(&Instance) -> bool) -> Vec<(AppId, InstanceId)> {
+        let all = self.fleets.iter();
+        all.flat_map(|(app, fleet)| fleet.values().map(move |i| (app, i)))
+            .filter(|(_, instance)| which(instance))
+            .map(|(app, instance)| (app.clone(), instance.id.clone()))
+            .collect()
+    }
+
+    fn on_update(&mut self, now: Timestamp, update: &Update) {
+        self.take_update(now, update);
+        if let Some(call) = update.acknowledgement() {
+            self.call(call);
+        }
+    }
+
+    fn take_update(&mut self, now: Timestamp, update: &Update) {
+        let known = InstanceId::of_task(update.task.as_str()).filter(|(app, id, _)| {
+            let instance = self.fleets.get(app).and_then(|fleet| fleet.get(id));
+            let task = instance.and_then(|i| i.task.as_ref());
+            task.is_some_and(|task| task.is_called(&update.task))
+        });
+        let Some((app, id, _)) = known else {
+            self.kill_stranger(update);
+            self.tell_stranger(update);
+            return;
+        };
+        self.tell_status(&app, &id, update);
+        let said = update;
+        let Some(update) = &self.as_a_whole(now, &app, &id, said) else {
+            return;
+        };
+        self.tell_condition(&app, &id, update.state);
+        use TaskState as S;
+        match update.state {
+            S::TaskStaging | S::TaskStarting | S::TaskRunning | S::TaskKilling => {
+                self.on_alive(now, &app, &id, update.state);
+                self.on_waiting(&app, &id, update);
+                self.on_health_found(now, &app, &id, said);
+            }
+            S::TaskUnreachable => self.on_unreachable(now, &app, &id),
+            // The master never heard of it: nothing runs when nothing was ever heard of it,
+            // else it may run on an agent that the master does not know yet.
+            S::TaskUnknown => {
+                let heard = self.instance_mut(&app, &id).and_then(|i| i.task.as_ref());
+                if heard.is_some_and(|task| task.heard) {
+                    self.on_unreachable(now, &app, &id);
+                } else {
+                    self.on_ended(now, &app, &id, update);
+                }
+            }
+            S::TaskFinished
+            | S::TaskFailed
+            | S::TaskKilled
+            | S::TaskError
+            | S::TaskLost
+            | S::TaskDropped
+            | S::TaskGone
+            | S::TaskGoneByOperator => self.on_ended(now, &app, &id, update),
+        }
+    }
+
+    /// A task of ours that is not wanted: forgotten while unreachable, or replaced.
+    fn kill_stranger(&mut self, update: &Update) {
+        use TaskState as S;
+        let runs = matches!(
+            update.state,
+            S::TaskStaging | S::TaskStarting | S::TaskRunning
+        );
+        if runs && self.link == Link::Up {
+            self.call(Call::Kill {
+                task: update.task.clone(),
+                agent: update.agent.clone(),
+                grace: None,
+            });
+        }
+    }
+
+    fn on_alive(&mut self, now: Timestamp, app: &AppId, id: &InstanceId, state: TaskState) {
+        let Some(instance) = self.instance_mut(app, id) else {
+            return;
+        };
+        let spec = std::sync::Arc::clone(&instance.app);
+        let Some(task) = instance.task.as_mut() else {
+            return;
+        };
+        let was = (task.state, task.heard, task.unreachable_since);
+        task.heard = true;
+        task.unconfirmed = false;
+        task.ask_at = None;
+        task.unreachable_since = None;
+        task.inactive = false;
+        // A late STAGING after RUNNING comes from reconciliation and tells nothing new.
+        let back = was.0 == TaskState::TaskRunning && state != TaskState::TaskKilling;
+        if !back {
+            task.state = state;
+        }
+        if task.state == TaskState::TaskRunning && (!back || task.started_at.is_none()) {
+            task.started_at.get_or_insert(now);
+
+            for (i, check) in task.health.iter_mut().enumerate() {
+                if !spec.is_agents_check(i) {
+                    check.begin(now);
+                }
+            }
+            for check in task.readiness.iter_mut().filter(|check| !check.alive) {
+                check.begin(now);
+            }
+        }
+        if was != (task.state, true, None) {
+            self.save_instance(app, id);
+            self.dirty.insert(app.clone());
+        }
+    }
+
+    /// A task that starts says what it waits for, such as an image that is being pulled.
+    fn on_waiting(&mut self, app: &AppId, id: &InstanceId, update: &Update) {
+        let task = self
+            .instance_mut(app, id)
+            .and_then(|instance| instance.task.as_mut());
+        let Some(task) = task else {
+            return;
+        };
+        task.waits_for = None;
+        if task.state == TaskState::TaskStarting {
+            let said = update.message.as_ref();
+            task.waits_for = said.filter(|said| !said.is_empty()).cloned();
+        }
+    }
+
+    /// A task has a network of its own, and these addresses there.
+    pub(in crate::core) fn on_addresses(&mut self, task_id: &TaskId, addresses: Vec<IpAddr>) {
+        let Some((app, id, _)) = InstanceId::of_task(task_id.as_str()) else {
+            return;
+        };
+        let instance = self.instance_mut(&app, &id);
+        let instance = instance.filter(|instance| instance.app.has_own_network());
+        let task = instance.and_then(|instance| instance.task.as_mut());
+        let Some(task) = task.filter(|task| task.is_called(task_id)) else {
+            return;
+        };
+        if task.own_addresses != addresses {
+            task.own_addresses = addresses;
+            self.save_instance(&app, &id);
+        }
+    }
+
+    fn on_unreachable(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
+        let Some(instance) = self.instance_mut(app, id) else {
+            return;
+        };
+        if instance.goal == Goal::Stop {
+            self.remove_instance(app, id);
+            return;
+        }
+        if let Some(task) = &mut instance.task {
+            task.state = TaskState::TaskUnreachable;
+            task.heard = true;
+            task.unconfirmed = false;
+            task.ask_at = None;
+            task.kill_again_at = None;
+            task.unreachable_since.get_or_insert(now);
+        }
+        self.save_instance(app, id);
+        self.dirty.insert(app.clone());
+        self.expunge(now, app, id);
+    }
+
+    fn expunge(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
+        let due = self.instance_mut(app, id).and_then(|i| i.expunge_at());
+        if due.is_some_and(|at| at <= now) {
+            self.remove_instance(app, id);
+        }
+    }
+
+    fn on_ended(&mut self, now: Timestamp, app: &AppId, id: &InstanceId, update: &Update) {
+        use TaskState as S;
+        let Some(instance) = self.instance_mut(app, id) else {
+            return;
+        };
+        let Some(task) = instance.task.take() else {
+            return;
+        };
+        let (goal, spec) = (instance.goal, std::sync::Arc::clone(&instance.app));
+        let failed = matches!(
+            update.state,
+            S::TaskFailed | S::TaskFinished | S::TaskError | S::TaskDropped
+        ) && goal == Goal::Run
+            && !task.is_dying();
+        instance.incarnation = instance.incarnation.saturating_add(1);
+        if matches!(update.state, S::TaskGone | S::TaskGoneByOperator) {
+            // With its agent.
+            instance.home = None;
+        }
+        self.may_have_left = true;
+        if goal == Goal::Stop {
+            self.remove_instance(app, id);
+        } else {
+            self.save_instance(app, id);
+            self.dirty.insert(app.clone());
+            self.news = true;
+        }
+        // One that stayed would keep its resources for ever.
+        if let Some(executor) = crate::core::launch::executor_of(&spec, &task.id) {
+            self.call(Call::ShutdownExecutor {
+                agent: task.agent.clone(),
+                executor,
+            });
+        }
+        self.counters.ended += u64::from(failed);
+        let Some(state) = self.apps.get_mut(app) else {
+            return;
+        };
+        state.note_termination(now, id, &task, update);
+        // An offer that was withdrawn in the meantime says nothing about the app.
+        let by_offer = update.reason == Some(allotment_framework_sdk::api::Reason::InvalidOffers);
+        let config = state.spec.version_info.last_config_change_at;
+        if failed && !by_offer && spec.version_info.last_config_change_at == config {
+            let present = std::sync::Arc::clone(&state.spec);
+            state.backoff.on_failure(now, &present);
+        }
+        let was_sick =
+            goal == Goal::Run && update.state == S::TaskKilled && task.failed_check().is_some();
+        if (failed || was_sick) && !by_offer && spec.version_info.last_config_change_at == config {
+            state.on_crash(now, &task, update);
+        }
+        let tell = goal == Goal::Run
+            && matches!(
+                update.state,
+                S::TaskFailed
+                    | S::TaskError
+                    | S::TaskLost
+                    | S::TaskDropped
+                    | S::TaskGone
+                    | S::TaskGoneByOperator
+            );
+        if tell {
+            let failure = Failure {
+                app_id: app.clone(),
+                host: task.host,
+                message: update.message.clone().unwrap_or_default(),
+                state: update.state.as_str_name().to_owned(),
+                task_id: update.task.as_str().to_owned(),
+                timestamp: iso(now),
+                version: spec.version,
+                slave_id: task.agent.as_str().to_owned(),
+            };
+            self.save_failure(&failure);
+            if let Some(state) = self.apps.get_mut(app) {
+                state.last_failure = Some(failure);
+            }
+        }
+    }
+
+    pub(in crate::core) fn on_tick(&mut self, now: Timestamp) {
+        let due = |at: Option<Timestamp>| at.is_some_and(|at| at <= now);
+        let up = self.link == Link::Up;
+        if up && due(self.reconcile_at) {
+            self.reconcile(now);
+        }
+        if let Some((at, pause)) = self.confirm
+            && up
+            && at <= now
+        {
+            self.confirm(now, pause);
+        }
+        if due(self.revive_at) {
+            self.revive_at = None;
+            self.news = true;
+        }
+        for agent in self.absences.on_tick(now) {
+            self.on_absence(&agent);
+        }
+        let mut probes = Vec::new();
+        let (mut kills, mut silent, mut gone) = (Vec::new(), Vec::new(), Vec::new());
+        for (app, fleet) in &mut self.fleets {
+            for instance in fleet.values_mut() {
+                let at = || (app.clone(), instance.id.clone());
+                if due(instance.expunge_at()) {
+                    gone.push(at());
+                } else if due(instance.inactive_at()) {
+                    if let Some(task) = &mut instance.task {
+                        task.inactive = true;
+                    }
+                    self.dirty.insert(app.clone());
+                }
+                let spec = &instance.app;
+                let Some(task) = &mut instance.task else {
+                    continue;
+                };
+                if due(task.kill_again_at) {
+                    kills.push(at());
+                }
+                if due(task.ask_at) && up {
+                    if now >= task.staged_at + self.settings.launch_timeout {
+                        task.ask_at = None;
+                        kills.push(at());
+                    } else {
+                        silent.push(at());
+                    }
+                }
+                if task.state != TaskState::TaskRunning {
+                    continue;
+                }
+                probes.extend(probes::due(spec, task, now));
+            }
+        }
+        self.out.then.extend(probes.into_iter().map(Effect::Probe));
+        for (app, id) in kills {
+            self.kill_task(now, &app, &id);
+        }
+        if !silent.is_empty() {
+            self.ask_about(now, |instance| {
+                let of = instance.task.as_ref();
+                of.is_some_and(|task| !task.heard && due(task.ask_at))
+            });
+        }
+        for (app, id) in gone {
+            self.remove_instance(&app, &id);
+        }
+        // A launch delay that is over needs offers again, behind whatever filters were set.
+        self.news |= self.delays_ended(now);
+    }
+
+    /// Whether a launch delay ended since the last time this was asked.
+    fn delays_ended(&mut self, now: Timestamp) -> bool {
+        let mut ended = false;
+        for state in self.apps.values_mut() {
+            ended |= state.backoff.take_end(now);
+        }
+        ended
+    }
+
+    /// When [`crate::core::Input::Tick`] is due next.
+    pub fn next_deadline(&self) -> Option<Timestamp> {
+        let up = self.link == Link::Up;
+        let mut next = self.reconcile_at.filter(|_| up);
+        let mut at = |deadline: Option<Timestamp>| {
+            next = [next, deadline].into_iter().flatten().min();
+        };
+        at(self.confirm.map(|(at, _)| at).filter(|_| up));
+        at(self.revive_at.filter(|_| up));
+        at(self.clears_until.filter(|_| up));
+        at(self.absences.next_deadline());
+        for state in self.apps.values() {
+            if state.funnel.since.is_some() {
+                at(state.backoff.pending_end());
+            }
+        }
+        for instance in self.fleets.values().flat_map(|fleet| fleet.values()) {
+            let Some(task) = &instance.task else {
+                continue;
+            };
+            if up {
+                at(task.kill_again_at);
+                at(task.ask_at);
+            }
+            if task.unreachable_since.is_some() {
+                at(instance.expunge_at());
+                at(instance.inactive_at());
+            }
+            if task.state == TaskState::TaskRunning {
+                for check in task.health.iter().chain(&task.readiness) {
+                    at(check.due);
+                }
+            }
+        }
+        next
+    }
+}

@@ -1,0 +1,130 @@
+//! What a change would do, told without doing it: its steps, the fields that change, and what
+//! becomes of each instance.
+
+use std::sync::Arc;
+
+use allotment_types::Timestamp;
+use serde_json::{Map, Value, json};
+
+use crate::core::answer::Answer;
+use crate::core::app::App;
+use crate::core::change::Target;
+use crate::core::dependencies::Layers;
+use crate::core::deployment::{self, Change, Kind};
+use crate::core::id::{AppId, InstanceId, Version};
+use crate::core::instance::Goal;
+use crate::core::view::{definition, steps_view};
+use crate::core::{Core, spread};
+
+/// Fields that tell of a change and are none.
+const DATES: [&str; 2] = ["version", "versionInfo"];
+
+impl Core {
+    /// The steps of a change, and with `changes` what they do.
+    pub(in crate::core) fn rehearsal(
+        &self,
+        now: Timestamp,
+        real: Vec<(AppId, Target)>,
+        joined: Vec<Change>,
+        layers: &Layers,
+        changes: bool,
+    ) -> Answer {
+        let version = Version(now.as_millis().max(self.last_version.0 + 1));
+        let real = real.into_iter().map(|(app, target)| {
+            let from = self.apps.get(&app).map(|state| Arc::clone(&state.spec));
+            let to = match target {
+                Target::Gone => None,
+                Target::Be { mut app, restart } => {
+                    self.date(&mut app, from.as_deref(), restart, version);
+                    Some(Arc::new(*app))
+                }
+            };
+            Change {
+                meanwhile: self.current(&app),
+                app,
+                from,
+                to,
+            }
+        });
+        let mut real: Vec<Change> = real.chain(joined).collect();
+        real.sort_by(|a, b| a.app.cmp(&b.app));
+        let steps = deployment::plan(&real, |app| self.has_stale(app), layers);
+        let mut body = json!({ "steps": steps_view(&steps, &real) });
+        if changes {
+            let last: std::collections::BTreeMap<_, _> =
+                steps.iter().flatten().map(|a| (&a.app, a.kind)).collect();
+            let views = real
+                .iter()
+                .map(|change| self.change_view(change, last.get(&change.app).copied()));
+            body["changes"] = Value::Array(views.collect());
+        }
+        let warnings: Vec<_> = real
+            .iter()
+            .filter_map(|change| self.size_warning(change.to.as_ref()?))
+            .collect();
+        Answer::ok(body).warning(&warnings)
+    }
+
+    fn change_view(&self, change: &Change, kind: Option<Kind>) -> Value {
+        let ending = self.ending(change, kind);
+        let launched = self.fleet(&change.app);
+        let launched = launched.filter_map(|i| Some((i, i.task.as_ref()?)));
+        let instances = launched.map(|(instance, task)| {
+            let ends = ending.contains(&instance.id);
+            json!({ "id": instance.id.as_str(), "host": task.host, "ends": ends })
+        });
+        let instances: Vec<Value> = instances.collect();
+        let stay = instances.iter().filter(|i| i["ends"] == false).count();
+        let wanted = change.to.as_ref().map_or(0, |app| app.instances);
+        let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
+        let what = match (&change.from, &change.to) {
+            (None, _) => "added",
+            (_, None) => "removed",
+            _ => "changed",
+        };
+        json!({
+            "app": change.app,
+            "is": what,
+            "fields": fields(change.from.as_deref(), change.to.as_deref()),
+            "instances": instances,
+            "starts": wanted.saturating_sub(stay),
+        })
+    }
+
+    /// The instances that end by this change.
+    fn ending(&self, change: &Change, kind: Option<Kind>) -> Vec<InstanceId> {
+        let all = self.fleet(&change.app);
+        let Some(to) = &change.to else {
+            return all.map(|instance| instance.id.clone()).collect();
+        };
+        let dying = |goal: Goal| goal == Goal::Stop;
+        if kind == Some(Kind::Restart) {
+            let config = to.version_info.last_config_change_at;
+            let old = all.filter(|i| dying(i.goal) || i.config() != config);
+            return old.map(|instance| instance.id.clone()).collect();
+        }
+        let (ends, runs): (Vec<_>, Vec<_>) = all.partition(|i| dying(i.goal));
+        let active: Vec<_> = runs.into_iter().filter(|i| !i.is_inactive()).collect();
+        let wanted = usize::try_from(to.instances).unwrap_or(usize::MAX);
+        let surplus = active.len().saturating_sub(wanted);
+        let ends = ends.into_iter().map(|instance| instance.id.clone());
+        ends.chain(spread::surplus(to, active, surplus)).collect()
+    }
+}
+
+/// The fields in which two definitions of an app differ.
+fn fields(from: Option<&App>, to: Option<&App>) -> Vec<Value> {
+    let (Some(from), Some(to)) = (from.map(definition), to.map(definition)) else {
+        return Vec::new();
+    };
+    let mut keys: Vec<&String> = from.keys().chain(to.keys()).collect();
+    keys.sort();
+    keys.dedup();
+    let value = |of: &Map<String, Value>, key: &str| of.get(key).cloned().unwrap_or_default();
+    let differ = keys
+        .into_iter()
+        .filter(|key| !DATES.contains(&key.as_str()) && from.get(*key) != to.get(*key));
+    differ
+        .map(|key| json!({ "field": key, "from": value(&from, key), "to": value(&to, key) }))
+        .collect()
+}

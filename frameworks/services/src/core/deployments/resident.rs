@@ -1,0 +1,342 @@
+//! Apps with persistent volumes: each instance goes back to the agent that has its data.
+//!
+//! Volumes are made of reserved disk, with an offer of their own; the next offer of that agent holds
+//! them, and the instance starts there. Replaced instances stay where they are and are started anew.
+//! When an app is scaled down its instances are *parked*: they come back with their data.
+//! Volumes that are *left* for good are destroyed as soon as they are offered. Only what is written down
+//! as such is: nothing that an earlier life of this framework may have kept.
+
+use std::time::Duration;
+
+use allotment_framework_sdk::api::Operation;
+use allotment_types::{AgentId, Fixed, Lot, Name, Resources, Role, Timestamp};
+
+use crate::core::Core;
+use crate::core::app::App;
+use crate::core::container::Volume;
+use crate::core::id::{AppId, InstanceId};
+use crate::core::instance::{Goal, Instance};
+use crate::core::place::{Reason, Room};
+use crate::core::spread;
+
+/// Volumes that are not offered for so long after they were to be made were refused.
+const MADE_WITHIN: Duration = Duration::from_secs(10);
+/// Offers are wanted for so long after somebody left his volumes: his tasks have ended by then.
+const CLEARED_WITHIN: Duration = Duration::from_secs(60);
+
+/// Where an instance has its volumes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Home {
+    /// The agent.
+    pub agent: AgentId,
+    /// When they were to be made.
+    pub since: Timestamp,
+    /// They were offered since.
+    pub exists: bool,
+    /// The role that they are kept for, unless that is the framework's.
+    pub role: Option<Role>,
+}
+
+/// Where volumes are that nobody wants any more: agent and role, as in [`Home`].
+pub(in crate::core) type Left = (AgentId, Option<Role>);
+
+/// An instance that is not wanted now and keeps its data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Parked {
+    /// The number of its next task.
+    pub incarnation: u32,
+    /// Where its data is.
+    pub home: Home,
+}
+
+impl App {
+    /// Its persistent volumes: where they are found, and their sizes in MiB.
+    pub fn kept_volumes(&self) -> impl Iterator<Item = (&str, u64)> {
+        let volumes = self.container.iter().flat_map(|c| &c.volumes);
+        volumes.filter_map(|volume| match volume {
+            Volume::Persistent {
+                container_path,
+                persistent,
+                ..
+            } => Some((container_path.as_str(), persistent.size)),
+            Volume::Host { .. } | Volume::Secret { .. } | Volume::External { .. } => None,
+        })
+    }
+
+    /// Whether its instances have data that outlives their tasks.
+    pub fn is_resident(&self) -> bool {
+        self.kept_volumes().next().is_some()
+    }
+}
+
+/// The id of a volume, unique among the frameworks of a role. Only the last part of the instance's own
+/// id is in it, for that may be long.
+pub fn volume_id(framework: &str, instance: &InstanceId, path: &str) -> String {
+    let instance = instance.as_str();
+    let uuid = instance.rsplit_once("instance-");
+    let uuid = uuid.map_or(instance, |(_, uuid)| uuid);
+    format!("{framework}#{path}#{uuid}")
+}
+
+impl Core {
+    /// The volumes of an instance as an offer holds them.
+    fn volumes_of(&self, app: &App, instance: &InstanceId) -> Resources {
+        let mut volumes = Resources::EMPTY;
+        for (path, size) in app.kept_volumes() {
+            let id = volume_id(&self.settings.name, instance, path);
+            let disk = Resources::EMPTY.with_scalar(Name::DISK, Fixed::units(size));
+            let reserved = disk.reserved(&self.role_of(app), None);
+            volumes.add(&reserved.as_volume(&id, path, None));
+        }
+        volumes
+    }
+
+    /// Leaves of the rooms that suit a resident instance the one with its volumes; where it has none
+    /// yet they are made in one of them.
+    pub(in crate::core) fn find_home(
+        &mut self,
+        now: Timestamp,
+        spec: &App,
+        id: &InstanceId,
+        rooms: &mut [Room],
+        verdicts: &mut [Result<(), Reason>],
+    ) {
+        self.app_demands.remove(&spec.id);
+        let volumes = self.volumes_of(spec, id);
+        let home = self.instance_mut(&spec.id, id).and_then(|i| i.home.clone());
+        let Some(home) = home else {
+            self.make_home(now, spec, id, volumes, rooms, verdicts);
+            for verdict in verdicts.iter_mut().filter(|verdict| verdict.is_ok()) {
+                *verdict = Err(Reason::InsufficientDisk);
+            }
+            return;
+        };
+        let (mut is_here, mut is_missing) = (false, false);
+        for (room, verdict) in rooms.iter().zip(&mut *verdicts) {
+            if room.volumes.contains(&volumes) {
+                is_here = true;
+                continue;
+            }
+            is_missing |= room.offer.agent == home.agent && room.offer.role == self.role_of(spec);
+            if verdict.is_ok() {
+                *verdict = Err(Reason::UnfulfilledConstraint);
+            }
+        }
+        let is_refused = is_missing && !is_here && !home.exists && now > home.since + MADE_WITHIN;
+        if is_refused {
+            // Should it have been made after all, it is destroyed.
+            self.leave_home(&spec.id, id);
+            self.save_instance(&spec.id, id);
+            self.news = true;
+        }
+    }
+
+    /// Leaves of the waiting `others` those that may start although `stuck` cannot, since each has an
+    /// agent of its own to go to; whether there are any. Under constraints a new one waits its turn:
+    /// it might take the very place that an earlier one has to return to.
+    pub(in crate::core) fn may_overtake(
+        &self,
+        app: &AppId,
+        stuck: &InstanceId,
+        others: &mut Vec<InstanceId>,
+    ) -> bool {
+        let Some(spec) = self.current(app).filter(|spec| spec.is_resident()) else {
+            return false;
+        };
+        let home = |id: &InstanceId| self.fleets.get(app)?.get(id)?.home.as_ref();
+        if !(spec.constraints.is_empty() && home(stuck).is_some_and(|home| home.exists)) {
+            others.retain(|id| home(id).is_some());
+        }
+        !others.is_empty()
+    }
+
+    /// Has volumes made in the first room that suits and that nobody uses in this turn.
+    fn make_home(
+        &mut self,
+        now: Timestamp,
+        spec: &App,
+        id: &InstanceId,
+        volumes: Resources,
+        rooms: &mut [Room],
+        verdicts: &[Result<(), Reason>],
+    ) {
+        let wanted = volumes
+            .scalar(&Name::DISK)
+            .saturating_add(spec.amounts().disk);
+        let could = rooms.iter_mut().zip(verdicts).filter(|(room, verdict)| {
+            verdict.is_ok() && room.left.plain().scalar(&Name::DISK) >= wanted
+        });
+        let mut could = could.map(|(room, _)| room).peekable();
+        // The rest of an offer with launches is refused for `decline_for`, so ask for it again.
+        self.news |= could.peek().is_some();
+        let Some(room) = could.find(|room| room.len == 0 && room.operations.is_empty()) else {
+            return;
+        };
+        let reserved = volumes.relotted(Lot::without_volume);
+        room.operations = vec![Operation::Reserve(reserved), Operation::Create(volumes)];
+        // What is left comes back with the volumes.
+        room.left = Resources::EMPTY;
+        let agent = room.offer.agent.clone();
+        let role = self.own_role(spec);
+        if self.left.get(id).is_some_and(|(there, _)| *there == agent) {
+            self.left.remove(id);
+            self.save_left(id);
+        }
+        if let Some(instance) = self.instance_mut(&spec.id, id) {
+            instance.home = Some(Home {
+                agent,
+                since: now,
+                exists: false,
+                role,
+            });
+        }
+        self.save_instance(&spec.id, id);
+    }
+
+    /// Takes an instance's volumes out of its room; what its task has of them.
+    pub(in crate::core) fn take_home(
+        &mut self,
+        spec: &App,
+        id: &InstanceId,
+        room: &mut Room,
+    ) -> Resources {
+        if !spec.is_resident() {
+            return Resources::EMPTY;
+        }
+        let volumes = self.volumes_of(spec, id);
+        room.volumes.subtract(&volumes);
+        if let Some(instance) = self.instance_mut(&spec.id, id)
+            && let Some(home) = &mut instance.home
+        {
+            home.exists = true;
+        }
+        volumes
+    }
+
+    /// Destroys volumes that were left, and forgets those that are gone.
+    pub(in crate::core) fn clear_out(&mut self, rooms: &mut [Room]) {
+        for (id, (agent, role)) in self.left.clone() {
+            let role = role.unwrap_or_else(|| self.settings.role.clone());
+            let ends = volume_id("", &id, "");
+            let uuid = ends.trim_start_matches('#');
+            let is_its = |_: &Name, lot: &Lot| {
+                let volume = lot.volume().map(|volume| volume.id.as_str());
+                volume.is_some_and(|volume| volume.ends_with(uuid))
+            };
+            let mut here = rooms
+                .iter_mut()
+                .filter(|room| room.offer.agent == agent && room.offer.role == role)
+                .filter(|room| room.earmark.is_none() || !room.volumes.is_empty());
+            let Some(first) = here.next() else {
+                continue;
+            };
+            let holds = |room: &&mut Room| !room.volumes.filter(is_its).is_empty();
+            let found = std::iter::once(first).chain(here).find(holds);
+            match found {
+                Some(room) if room.len == 0 && room.operations.is_empty() => {
+                    let volumes = room.volumes.filter(is_its);
+                    let reserved = volumes.relotted(Lot::without_volume);
+                    let operations = [Operation::Destroy(volumes), Operation::Unreserve(reserved)];
+                    room.operations.extend(operations);
+                }
+                // With the next offer.
+                Some(_) => (self.littered, self.news) = (true, true),
+                None if self.fleets.values().any(|fleet| fleet.contains_key(&id)) => {}
+                None => {
+                    self.left.remove(&id);
+                    self.save_left(&id);
+                }
+            }
+        }
+    }
+
+    /// Nobody wants the data any more that this instance has there.
+    fn leave(&mut self, id: &InstanceId, home: Home) {
+        if let Some(role) = &home.role {
+            self.roles.take_on(role.clone());
+        }
+        self.left.insert(id.clone(), (home.agent, home.role));
+        self.littered = true;
+        self.save_left(id);
+    }
+
+    /// Whether offers are wanted to clear volumes out that were left.
+    pub(in crate::core) fn clears_out(&mut self, now: Timestamp) -> bool {
+        if std::mem::take(&mut self.littered) {
+            self.clears_until = Some(now + CLEARED_WITHIN);
+        }
+        self.clears_until = self.clears_until.filter(|until| *until > now);
+        self.clears_until.is_some()
+    }
+
+    /// The instance's data is not wanted any more.
+    pub(in crate::core) fn leave_home(&mut self, app: &AppId, id: &InstanceId) {
+        let instance = self.instance_mut(app, id);
+        if let Some(home) = instance.and_then(|instance| instance.home.take()) {
+            self.leave(id, home);
+        }
+    }
+
+    /// Keeps what an instance that goes left behind, for as long as there is its app.
+    pub(in crate::core) fn park(&mut self, app: &AppId, instance: Instance) {
+        let Some(home) = instance.home else {
+            return;
+        };
+        if !self.apps.contains_key(app) {
+            return self.leave(&instance.id, home);
+        }
+        let parked = Parked {
+            incarnation: instance.incarnation,
+            home,
+        };
+        let of_app = self.parked.entry(app.clone()).or_default();
+        of_app.insert(instance.id.clone(), parked);
+        self.save_parked(app, &instance.id);
+    }
+
+    /// Nobody wants the data of an app's parked instances any more.
+    pub(in crate::core) fn forget_parked(&mut self, app: &AppId) {
+        for (id, parked) in self.parked.remove(app).into_iter().flatten() {
+            self.save_parked(app, &id);
+            self.leave(&id, parked.home);
+        }
+    }
+
+    /// The parked instance that comes back first.
+    pub(in crate::core) fn unpark(&mut self, app: &AppId) -> Option<(InstanceId, Parked)> {
+        let of_app = self.parked.get_mut(app)?;
+        let (id, parked) = of_app.pop_first()?;
+        self.save_parked(app, &id);
+        Some((id, parked))
+    }
+
+    /// As many resident instances as wanted, and in a restart each replaced where it is: as many at a
+    /// time as `minimumHealthCapacity` spares, and at least one.
+    pub(in crate::core) fn converge_resident(
+        &mut self,
+        now: Timestamp,
+        spec: &std::sync::Arc<App>,
+    ) {
+        self.converge_steady(now, spec);
+        let Some(kept) = self.kept_config(spec) else {
+            return;
+        };
+        let wanted = self.fleet(&spec.id).filter(|i| i.goal == Goal::Run);
+        let (ready, away): (Vec<&Instance>, Vec<&Instance>) = wanted.partition(|i| i.is_ready());
+        let spared = spec.instances - spec.upgrade_strategy.healthy_min(spec.instances);
+        let spared = usize::try_from(spared.max(1)).unwrap_or(usize::MAX);
+        let old = |instance: &&Instance| instance.config() != kept;
+        let old_ready: Vec<&Instance> = ready.into_iter().filter(old).collect();
+        let more = spared.saturating_sub(away.len());
+        let mut to_kill = spread::surplus(spec, old_ready, more);
+        let idle = away.into_iter().filter(old).filter(|instance| {
+            let task = instance.task.as_ref();
+            task.is_some_and(|task| !task.is_dying())
+        });
+        to_kill.extend(idle.map(|instance| instance.id.clone()));
+        for id in to_kill {
+            self.kill_task(now, &spec.id, &id);
+            self.save_instance(&spec.id, &id);
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The unfinished work that a new deployment inherits.
+//!
+//! An app's definition changes when its deployment begins, and its instances follow later. So a
+//! deployment that is superseded must pass on the apps that it has not finished. Otherwise they
+//! would keep their old instances under the new definition.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::core::Core;
+use crate::core::change::Target;
+use crate::core::dependencies::Layers;
+use crate::core::deployment::Change;
+use crate::core::id::{AppId, Version};
+use crate::core::instance::Goal;
+
+/// How a request affects open deployments and outdated instances.
+#[derive(Debug, Default)]
+pub(in crate::core) struct Inherited {
+    /// The deployments that lock an app of the request.
+    pub(in crate::core) conflicts: Vec<u64>,
+    /// Apps that the new deployment brings to their current definition.
+    pub(in crate::core) joined: Vec<Change>,
+    /// Unfinished changes that the request has no reason to wait for, with the version of their
+    /// deployment. Each list continues as a deployment of its own.
+    pub(in crate::core) separate: Vec<(Version, Vec<Change>)>,
+}
+
+impl Core {
+    /// What a request inherits. It names the apps `named`, and changes those in `real`.
+    pub(in crate::core) fn inherited(
+        &self,
+        named: &BTreeSet<AppId>,
+        real: &[(AppId, Target)],
+        layers: &Layers,
+        force: bool,
+    ) -> Inherited {
+        let changed: BTreeSet<&AppId> = real.iter().map(|(id, _)| id).collect();
+        let is_locked = |app: &AppId| self.deployments.values().any(|d| d.locks(app));
+        let mut joined: BTreeSet<&AppId> = named
+            .iter()
+            .filter(|app| !changed.contains(app) && self.has_outdated(app))
+            .filter(|app| force || !is_locked(app))
+            .collect();
+        let own: BTreeSet<&AppId> = changed.union(&joined).copied().collect();
+        let conflicts = self.deployments_on(own.iter().copied());
+        let first_layer = own.iter().filter_map(|app| layers.get(*app)).min();
+        let follows = |change: &&Change| {
+            let layer = layers.get(&change.app).zip(first_layer);
+            named.contains(&change.app) || layer.is_some_and(|(layer, first)| layer > first)
+        };
+        let mut separate = Vec::new();
+        for deployment in conflicts.iter().filter_map(|n| self.deployments.get(n)) {
+            let mut left = deployment.unfinished();
+            left.retain(|change| !own.contains(&change.app));
+            // They join together, because they may depend on each other too.
+            if left.iter().any(follows) {
+                let staying = left.extract_if(.., |change| change.to.is_some());
+                joined.extend(staying.map(|change| &change.app));
+            }
+            let left = left.into_iter().map(|change| Change {
+                meanwhile: self.current(&change.app),
+                ..change.clone()
+            });
+            let left: Vec<Change> = left.collect();
+            if !left.is_empty() {
+                separate.push((deployment.version, left));
+            }
+        }
+        let joined = joined.into_iter().filter_map(|app| {
+            let spec = &self.apps.get(app)?.spec;
+            Some(Change {
+                app: app.clone(),
+                from: Some(Arc::clone(spec)),
+                to: Some(Arc::clone(spec)),
+                meanwhile: self.current(app),
+            })
+        });
+        Inherited {
+            conflicts,
+            joined: joined.collect(),
+            separate,
+        }
+    }
+
+    /// Whether an instance runs a definition that differs from its app's. Unlike
+    /// [`Core::has_stale`], an unfinished restart does not count.
+    fn has_outdated(&self, app: &AppId) -> bool {
+        self.apps.get(app).is_some_and(|state| {
+            let mut seen = BTreeSet::from([state.spec.version_info.last_config_change_at]);
+            self.fleet(app)
+                .filter(|i| i.goal == Goal::Run && i.task.is_some())
+                .any(|i| seen.insert(i.config()) && !i.app.same_config(&state.spec))
+        })
+    }
+}

@@ -1,0 +1,186 @@
+//! Asking instances whether they are healthy and ready, and what the answers mean.
+//!
+//! The checks of a task are numbered: its health checks first, then its readiness checks. The
+//! latter are asked until they say yes once.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use allotment_framework_sdk::api::{TaskState, Update};
+use allotment_types::{TaskId, Timestamp};
+use serde_json::json;
+
+use crate::core::app::{App, CheckProtocol};
+use crate::core::check::Found;
+use crate::core::health::{Outcome, Verdict};
+use crate::core::id::{AppId, InstanceId};
+use crate::core::instance::Task;
+use crate::core::ports::{self, Asked};
+use crate::core::{Core, Probe};
+
+fn is_due(at: Option<Timestamp>, now: Timestamp) -> bool {
+    at.is_some_and(|at| at <= now)
+}
+
+/// The probes of a running task that are due.
+pub(in crate::core) fn due(spec: &App, task: &mut Task, now: Timestamp) -> Vec<Probe> {
+    let mut probes = Vec::new();
+    let mut asked = Vec::new();
+    for (i, state) in task.health.iter_mut().enumerate() {
+        let check = spec.health_checks.get(i).filter(|_| is_due(state.due, now));
+        let Some(check) = check else {
+            continue;
+        };
+        state.due = None;
+        // What the agent checks falls due here when this process takes over.
+        let at = ports::asked(spec, check, &task.ports);
+        let at = at.filter(|_| !spec.is_agents_check(i));
+        asked.push((
+            i,
+            at,
+            check.path.clone(),
+            check.timeout_seconds,
+            check.protocol == CheckProtocol::Https,
+        ));
+    }
+    for (i, state) in task.readiness.iter_mut().enumerate() {
+        let check = spec
+            .readiness_checks
+            .get(i)
+            .filter(|_| is_due(state.due, now));
+        let Some(check) = check else {
+            continue;
+        };
+        state.due = None;
+        let at = ports::named(spec, &check.port_name, &task.ports);
+        let number = spec.health_checks.len() + i;
+        asked.push((
+            number,
+            at,
+            Some(check.path.clone()),
+            check.timeout_seconds,
+            check.protocol == "HTTPS",
+        ));
+    }
+    for (check, at, path, timeout, tls) in asked {
+        let (address, port) = match at {
+            None => continue,
+            Some(Asked::Agent(port)) => (task.address.clone(), port),
+            Some(Asked::Instance(port)) => {
+                let own = task.own_addresses.first().map(IpAddr::to_string);
+                (own.unwrap_or_else(|| task.address.clone()), port)
+            }
+        };
+        probes.push(Probe {
+            task: task.id.clone(),
+            check,
+            address,
+            port,
+            path,
+            tls,
+            timeout: Duration::from_secs(timeout),
+        });
+    }
+    probes
+}
+
+impl Core {
+    /// The agent performs a health check in our stead and said what it found last.
+    pub(in crate::core) fn on_health_found(
+        &mut self,
+        now: Timestamp,
+        app: &AppId,
+        id: &InstanceId,
+        update: &Update,
+    ) {
+        let (Some(healthy), Some(instance)) = (update.healthy, self.instance_mut(app, id)) else {
+            return;
+        };
+        let at = instance.health_check_of(&update.task);
+        let task = instance.task.as_mut();
+        let Some(check) = at.and_then(|at| task?.health.get_mut(at)) else {
+            return;
+        };
+        let cause = update.message.as_deref().unwrap_or("the agent found it so");
+        let found = if healthy { Ok(()) } else { Err(cause) };
+        if check.on_found(now, found, update.uuid.is_some()) != Verdict::Same {
+            self.save_instance(app, id);
+            self.dirty.insert(app.clone());
+            self.tell_health(app, id, healthy);
+        }
+    }
+
+    /// The agent said what a task's check found.
+    pub(in crate::core) fn on_checked(&mut self, task_id: &TaskId, found: Option<Found>) {
+        let Some((app, id, _)) = InstanceId::of_task(task_id.as_str()) else {
+            return;
+        };
+        let task = self.instance_mut(&app, &id).and_then(|i| i.task.as_mut());
+        let Some(task) = task.filter(|task| task.is_called(task_id)) else {
+            return;
+        };
+        let part = task.parts.iter_mut().find(|part| part.id == *task_id);
+        let known = part.map_or(&mut task.found, |part| &mut part.found);
+        if std::mem::replace(known, found) != found {
+            self.save_instance(&app, &id);
+        }
+    }
+
+    pub(in crate::core) fn on_probed(
+        &mut self,
+        now: Timestamp,
+        task_id: &TaskId,
+        check: usize,
+        outcome: &Outcome,
+    ) {
+        let Some((app, id, _)) = InstanceId::of_task(task_id.as_str()) else {
+            return;
+        };
+        let Some(instance) = self.instance_mut(&app, &id) else {
+            return;
+        };
+        let spec = std::sync::Arc::clone(&instance.app);
+        let Some(task) = instance.task.as_mut().filter(|task| task.id == *task_id) else {
+            return;
+        };
+        if task.state != TaskState::TaskRunning {
+            return;
+        }
+        if let Some(i) = check.checked_sub(spec.health_checks.len()) {
+            let known = task.readiness.get_mut(i).zip(spec.readiness_checks.get(i));
+            if known.is_some_and(|(state, check)| state.on_asked(check, now, outcome)) {
+                self.save_instance(&app, &id);
+                self.dirty.insert(app);
+            }
+            return;
+        }
+        let started = task.started_at.unwrap_or(task.staged_at);
+        let (Some(state), Some(definition)) =
+            (task.health.get_mut(check), spec.health_checks.get(check))
+        else {
+            return;
+        };
+        let failed_before = state.last_failure;
+        let verdict = state.on_outcome(definition, started, now, outcome);
+        let (alive, failed) = (state.alive, state.last_failure != failed_before);
+        let kill = verdict == Verdict::Kill && !task.is_dying();
+        if failed {
+            let body = json!({
+                "appId": app, "taskId": task_id.as_str(), "instanceId": id.as_str(),
+                "healthCheck": definition,
+            });
+            self.tell("failed_health_check_event", vec![app.clone()], body);
+        }
+        if verdict != Verdict::Same {
+            self.save_instance(&app, &id);
+            self.dirty.insert(app.clone());
+        }
+        if verdict == Verdict::Changed {
+            self.tell_health(&app, &id, alive);
+        }
+        if kill {
+            self.tell_unhealthy_kill(&app, &id);
+            self.kill_task(now, &app, &id);
+        }
+    }
+}

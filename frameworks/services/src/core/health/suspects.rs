@@ -1,0 +1,48 @@
+//! Instances on agents that have stopped responding. They are not reported as running.
+
+use std::collections::BTreeSet;
+
+use crate::core::Core;
+use crate::core::id::AppId;
+use crate::core::instance::{Instance, Task};
+
+/// How many hosts a message names.
+const HOSTS_MAX: usize = 3;
+
+impl Core {
+    pub(in crate::core) fn is_suspect(&self, task: &Task) -> bool {
+        task.unreachable_since.is_none() && self.suspects.contains(&task.agent)
+    }
+
+    /// Whether an instance is ready, as far as anyone can confirm.
+    pub(in crate::core) fn is_known_ready(&self, instance: &Instance) -> bool {
+        instance.is_ready()
+            && !instance
+                .task
+                .as_ref()
+                .is_some_and(|task| self.is_suspect(task))
+    }
+
+    pub(in crate::core) fn suspect_tasks(&self, app: &AppId) -> Vec<&Task> {
+        let tasks = self
+            .fleet(app)
+            .filter_map(|instance| instance.task.as_ref());
+        tasks.filter(|task| self.is_suspect(task)).collect()
+    }
+
+    /// How many of an app's instances are suspect, and where; `None` if there are none.
+    pub(in crate::core) fn explain_suspects(&self, app: &AppId) -> Option<String> {
+        let tasks = self.suspect_tasks(app);
+        let hosts: BTreeSet<&str> = tasks.iter().map(|task| &*task.host).collect();
+        let hosts: Vec<&str> = hosts.into_iter().take(HOSTS_MAX).collect();
+        let count = match tasks.len() {
+            0 => return None,
+            1 => "1 instance is".to_owned(),
+            n => format!("{n} instances are"),
+        };
+        Some(format!(
+            "{count} suspect: no response from {}",
+            hosts.join(", ")
+        ))
+    }
+}

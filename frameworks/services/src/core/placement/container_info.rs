@@ -1,0 +1,281 @@
+//! An app's container in Mesos' words: what an agent is told of image, volumes and networks.
+//!
+//! Docker's containers are described by [`DockerInfo`], Mesos' own by an image and the networks
+//! beside it; agents make the same of both. Secrets go by reference and are filled in by the edge,
+//! so that none is in the store.
+
+use std::borrow::Cow;
+
+use allotment_framework_sdk::api::{Command, ContainerInfo};
+use allotment_proto::mesos::container_info::docker_info::{self, Network as DockerNetwork};
+use allotment_proto::mesos::container_info::{DockerInfo, MesosInfo, Type};
+use allotment_proto::mesos::{self, image, linux_info, network_info, secret, volume};
+use allotment_proto::mesos::{Image, NetworkInfo, Parameter, Secret, TtyInfo, Volume as Wire};
+use prost::Message as _;
+
+use crate::core::app::App;
+use crate::core::container::{
+    Container, Docker, Engine, LinuxInfo, Mode, Network, NetworkMode, Volume,
+};
+use crate::core::ports::{Port, labels_of};
+
+/// What agents call the network on which a container has nothing but itself.
+const NO_NETWORK: &str = "none";
+/// And the one that they make by themselves.
+pub(in crate::core) const BRIDGE: &str = "bridge";
+
+/// What an instance with these ports runs, and in what.
+pub fn command(app: &App, ports: &[Port<'_>]) -> Command {
+    let program = program(app);
+    if app.container.is_none() && !app.has_own_network() && !app.tty {
+        return program;
+    }
+    Command::InContainer {
+        command: Box::new(program),
+        container: Box::new(describe(app, ports)),
+    }
+}
+
+fn program(app: &App) -> Command {
+    let args = app.args.as_deref().unwrap_or_default();
+    match (&app.cmd, args) {
+        (Some(line), _) => Command::Shell(line.clone()),
+        (None, [program, arguments @ ..]) if app.image().is_none() => Command::Exec {
+            program: program.clone(),
+            arguments: arguments.to_vec(),
+        },
+        (None, arguments) => Command::OfImage {
+            arguments: arguments.to_vec(),
+        },
+    }
+}
+
+pub(in crate::core) fn describe(app: &App, ports: &[Port<'_>]) -> ContainerInfo {
+    let bare = Container::empty(Engine::Mesos);
+    let container = app.container.as_ref().unwrap_or(&bare);
+    let host = Network::of(NetworkMode::Host, None);
+    let network = app.networks.first().unwrap_or(&host);
+    let mut info = ContainerInfo {
+        volumes: (container.volumes.iter().filter_map(|v| volume(app, v))).collect(),
+        tty_info: app.tty.then(TtyInfo::default),
+        linux_info: container.linux_info.as_ref().map(linux),
+        ..Default::default()
+    };
+    let docker = container.docker.as_ref().map(|docker| pinned(app, docker));
+    if let (Engine::Docker, Some(docker)) = (container.engine, &docker) {
+        info.r#type = Type::Docker.into();
+        info.docker = Some(as_docker(docker, network, ports));
+        // Docker's own words name every network but those of its users.
+        if as_docker_network(network) == DockerNetwork::User {
+            info.network_infos = vec![network_info(network, &[])];
+        }
+        return info;
+    }
+    info.r#type = Type::Mesos.into();
+    info.mesos = docker.as_ref().map(|docker| MesosInfo {
+        image: Some(image(app, docker)),
+    });
+    if network.mode != NetworkMode::Host {
+        info.network_infos = vec![network_info(network, ports)];
+    }
+    info
+}
+
+fn linux(asked: &LinuxInfo) -> mesos::LinuxInfo {
+    let mode = asked
+        .ipc_info
+        .as_ref()
+        .and_then(|ipc| linux_info::IpcMode::from_str_name(&ipc.mode));
+    mesos::LinuxInfo {
+        seccomp: asked.seccomp.as_ref().map(|seccomp| mesos::SeccompInfo {
+            unconfined: Some(seccomp.unconfined),
+            profile_name: None,
+        }),
+        ipc_mode: mode.map(Into::into),
+        shm_size: asked.ipc_info.as_ref().and_then(|ipc| ipc.shm_size),
+        ..Default::default()
+    }
+}
+
+/// The variables by which agents learn of external volumes.
+pub(in crate::core) fn external_volumes(app: &App) -> Vec<(String, String)> {
+    let mut env = Vec::new();
+    let mut digits = std::iter::once(String::new()).chain((1..).map(|n: u32| n.to_string()));
+    for volume in app.container.iter().flat_map(|c| &c.volumes) {
+        let Volume::External {
+            container_path,
+            mode,
+            external,
+        } = volume
+        else {
+            continue;
+        };
+        let mut options = external.options.clone();
+        let driver = options.remove("dvdi/driver").unwrap_or_default();
+        options.extend(
+            external
+                .size
+                .map(|size| ("dvdi/size".to_owned(), size.to_string())),
+        );
+        let options = options
+            .iter()
+            .filter_map(|(key, value)| Some(format!("{}={value}", key.strip_prefix("dvdi/")?)));
+        let digit = digits.next().unwrap_or_default();
+        let said = [
+            ("NAME", external.name.clone()),
+            ("DRIVER", driver),
+            ("OPTS", options.collect::<Vec<_>>().join(",")),
+            ("CONTAINERPATH", container_path.clone()),
+            (
+                "MODE",
+                if *mode == Mode::Ro { "RO" } else { "RW" }.to_owned(),
+            ),
+        ];
+        env.extend(said.map(|(what, value)| (format!("DVDI_VOLUME_{what}{digit}"), value)));
+    }
+    env
+}
+
+/// The very image that the tag meant; there is no need to ask for that again.
+fn pinned<'a>(app: &App, docker: &'a Docker) -> Cow<'a, Docker> {
+    match &app.image_digest {
+        Some(digest) => Cow::Owned(Docker {
+            image: format!("{}@{digest}", docker.image),
+            force_pull_image: false,
+            ..docker.clone()
+        }),
+        None => Cow::Borrowed(docker),
+    }
+}
+
+fn as_docker(docker: &Docker, network: &Network, ports: &[Port<'_>]) -> DockerInfo {
+    let mappings = published(ports).map(|(host, inside, protocol)| docker_info::PortMapping {
+        host_port: host.into(),
+        container_port: inside.into(),
+        protocol: Some(protocol.to_owned()),
+    });
+    let is_host = network.mode == NetworkMode::Host;
+    let parameters = docker.parameters.iter().map(|parameter| Parameter {
+        key: parameter.key.clone(),
+        value: parameter.value.clone(),
+    });
+    DockerInfo {
+        image: docker.image.clone(),
+        network: Some(as_docker_network(network).into()),
+        port_mappings: mappings.filter(|_| !is_host).collect(),
+        privileged: Some(docker.privileged),
+        parameters: parameters.collect(),
+        force_pull_image: Some(docker.force_pull_image),
+    }
+}
+
+fn as_docker_network(network: &Network) -> DockerNetwork {
+    match (network.mode, network.name.as_deref()) {
+        (NetworkMode::Host, _) => DockerNetwork::Host,
+        (NetworkMode::Bridge, _) | (_, Some(BRIDGE)) => DockerNetwork::Bridge,
+        (_, Some(NO_NETWORK)) => DockerNetwork::None,
+        _ => DockerNetwork::User,
+    }
+}
+
+fn network_info(network: &Network, ports: &[Port<'_>]) -> NetworkInfo {
+    let name = match network.mode {
+        NetworkMode::Container => network.name.as_deref(),
+        NetworkMode::Host | NetworkMode::Bridge => None,
+    };
+    let mappings = published(ports).map(|(host, inside, protocol)| network_info::PortMapping {
+        host_port: host.into(),
+        container_port: inside.into(),
+        protocol: Some(protocol.to_owned()),
+    });
+    NetworkInfo {
+        name: Some(name.unwrap_or(BRIDGE).to_owned()),
+        labels: (!network.labels.is_empty()).then(|| labels_of(&network.labels)),
+        port_mappings: mappings.collect(),
+        ..Default::default()
+    }
+}
+
+/// What the agent publishes: host port, container port, protocol.
+fn published<'a>(ports: &'a [Port<'a>]) -> impl Iterator<Item = (u16, u16, &'a str)> {
+    ports.iter().flat_map(|port| {
+        let host = port.host;
+        let each = port.protocols();
+        each.filter_map(move |protocol| Some((host?, port.inside, protocol)))
+    })
+}
+
+fn image(app: &App, docker: &Docker) -> Image {
+    let pull = docker.pull_config.as_ref();
+    Image {
+        r#type: image::Type::Docker.into(),
+        docker: Some(image::Docker {
+            name: docker.image.clone(),
+            config: pull.map(|pull| reference(app, &pull.secret)),
+        }),
+        cached: Some(!docker.force_pull_image),
+    }
+}
+
+/// `None` for one that comes with the task's resources, or is named in its environment.
+fn volume(app: &App, volume: &Volume) -> Option<Wire> {
+    Some(match volume {
+        Volume::Persistent { .. } | Volume::External { .. } => return None,
+        Volume::Host {
+            container_path,
+            host_path,
+            mode,
+        } => Wire {
+            mode: match mode {
+                Mode::Rw => volume::Mode::Rw.into(),
+                Mode::Ro => volume::Mode::Ro.into(),
+            },
+            container_path: container_path.clone(),
+            host_path: Some(host_path.clone()),
+            ..Default::default()
+        },
+        Volume::Secret {
+            container_path,
+            secret,
+        } => Wire {
+            mode: volume::Mode::Ro.into(),
+            container_path: container_path.clone(),
+            source: Some(volume::Source {
+                r#type: Some(volume::source::Type::Secret.into()),
+                secret: Some(reference(app, secret)),
+                ..Default::default()
+            }),
+            ..Default::default()
+        },
+    })
+}
+
+/// A secret by where it is kept.
+fn reference(app: &App, name: &str) -> Secret {
+    Secret {
+        r#type: Some(secret::Type::Reference.into()),
+        reference: Some(secret::Reference {
+            name: app.source_of(name).to_owned(),
+            key: None,
+        }),
+        value: None,
+    }
+}
+
+/// Every secret that a container needs.
+pub fn secrets(info: &mut ContainerInfo) -> impl Iterator<Item = &mut Secret> {
+    let image = info.mesos.iter_mut().filter_map(|m| m.image.as_mut());
+    let login = image.filter_map(|image| image.docker.as_mut()?.config.as_mut());
+    let volumes = info.volumes.iter_mut();
+    let files = volumes.filter_map(|volume| volume.source.as_mut()?.secret.as_mut());
+    login.chain(files)
+}
+
+/// About how many bytes it has on its way to the agent, with its secrets.
+pub fn len(info: &ContainerInfo) -> usize {
+    let login = info.mesos.iter().filter_map(|m| m.image.as_ref());
+    let login = login.filter_map(|image| image.docker.as_ref()?.config.as_ref());
+    let files = info.volumes.iter();
+    let files = files.filter_map(|volume| volume.source.as_ref()?.secret.as_ref());
+    info.encoded_len() + login.chain(files).count() * crate::core::secret::LEN_MAX
+}

@@ -1,0 +1,147 @@
+//! An instance as it leaves with an offer: a task, a task in an executor of the app's own, or the
+//! tasks of a pod.
+
+use allotment_framework_sdk::api::{Command, Executor, Operation, Task};
+use allotment_framework_sdk::{Extras, carve};
+use allotment_types::{ExecutorId, Name, Resources, TaskId};
+
+use crate::core::amounts::Limits;
+use crate::core::app::App;
+use crate::core::authorize;
+use crate::core::check::{Check, quoted};
+use crate::core::instance::Instance;
+use crate::core::place::{self, Room};
+use crate::core::pod;
+use crate::core::ports::{self, Port};
+use crate::core::waiting::policy;
+
+/// The custom executor that a task has to itself, by Marathon's name for it.
+pub(in crate::core) fn executor_of(app: &App, task: &TaskId) -> Option<ExecutorId> {
+    if app.executor.is_empty() {
+        return None;
+    }
+    format!("marathon-{task}").parse().ok()
+}
+
+impl Room {
+    /// Launches an instance here, with its persistent `volumes`.
+    pub(in crate::core) fn launch(
+        &mut self,
+        instance: &Instance,
+        volumes: &Resources,
+        enforces_role: bool,
+        accounts: authorize::Accounts,
+    ) {
+        let (app, Some(launched)) = (&*instance.app, &instance.task) else {
+            return;
+        };
+        let enforced = if enforces_role { "TRUE" } else { "FALSE" };
+        let host_users = authorize::host_users(app, accounts);
+        let finish = |room: &mut Self, task: &mut Task, at: usize| {
+            if let Some(Some(account)) = host_users.get(at) {
+                room.extras.task(&task.id).host_user = Some(account.clone());
+            }
+            let name = "MARATHON_APP_ENFORCE_GROUP_ROLE".to_owned();
+            task.env.entry(name).or_insert_with(|| enforced.to_owned());
+            // An app's labels must not charge its usage to another user.
+            task.labels.remove(allotment_proto::usage::OWNER_LABEL);
+            task.resources = room.take(app, &task.resources);
+            room.len += place::len(task);
+        };
+        if let Some((mut executor, mut tasks)) = pod::group(instance, &mut self.extras) {
+            for (at, task) in tasks.iter_mut().enumerate() {
+                policy(instance, at == 0).write(&mut task.labels);
+                finish(self, task, at);
+            }
+            executor.resources = self.take(app, &executor.resources).plus(volumes);
+            self.groups.push(Operation::LaunchGroup { executor, tasks });
+            return;
+        }
+        let mut task = place::task(
+            app,
+            &instance.id,
+            launched.id.clone(),
+            &launched.host,
+            &launched.ports,
+        );
+        let ports = ports::of(app, &launched.ports);
+        add_extras(
+            &mut self.extras,
+            &task.id,
+            &app.resource_limits,
+            app.check.as_ref(),
+            &ports,
+        );
+        let executor = executor_of(app, &task.id);
+        let executors = app.executor_resources.filter(|_| executor.is_some());
+        let executors = executors.map_or(Resources::EMPTY, |amounts| amounts.resources());
+        task.resources.subtract(&executors);
+        policy(instance, true).write(&mut task.labels);
+        finish(self, &mut task, 0);
+        task.resources.add(volumes);
+        if let Some(id) = executor {
+            let extras = self.extras.executor(&id);
+            extras.user.clone_from(&app.user);
+            extras.host_user = host_users.into_iter().next().flatten();
+            hand_over(app, &mut task, id, self.take(app, &executors));
+        }
+        self.tasks.push(task);
+    }
+
+    /// Takes plain amounts out of what is left: reserved ones first, as far as the app accepts them.
+    fn take(&mut self, app: &App, asked: &Resources) -> Resources {
+        let mut pool = place::accepted(app, &self.left).into_owned();
+        let taken = carve(&mut pool, asked).unwrap_or_else(|| asked.clone());
+        self.left.subtract(&taken);
+        taken
+    }
+}
+
+/// Notes a task's limits and its check, if it has any.
+pub(in crate::core) fn add_extras(
+    extras: &mut Extras,
+    task: &TaskId,
+    limits: &Limits,
+    check: Option<&Check>,
+    ports: &[Port<'_>],
+) {
+    for (name, limit) in limits {
+        extras
+            .task(task)
+            .limits
+            .insert(Name::from(name.as_str()), limit.as_f64());
+    }
+    if let Some(check) = check {
+        extras.task(task).check = check.to_wire(ports);
+    }
+}
+
+/// Gives a task's container, files and environment to the app's executor, which gets the command as
+/// its arguments.
+fn hand_over(app: &App, task: &mut Task, id: ExecutorId, resources: Resources) {
+    let path = quoted(std::slice::from_ref(&app.executor));
+    let arguments = app
+        .cmd
+        .clone()
+        .unwrap_or_else(|| quoted(app.args.as_deref().unwrap_or_default()));
+    // One that was fetched is not executable yet.
+    let line = Command::Shell(format!(
+        "[ -x {path} ] || chmod ug+rx {path}; exec {path} {arguments}"
+    ));
+    let command = match &task.command {
+        Command::InContainer { container, .. } => Command::InContainer {
+            command: Box::new(line),
+            container: container.clone(),
+        },
+        _ => line,
+    };
+    let executor = Executor {
+        env: std::mem::take(&mut task.env),
+        uris: std::mem::take(&mut task.uris),
+        ..Executor::custom(id, resources, command)
+    };
+    task.command = Command::InExecutor {
+        executor: Box::new(executor),
+        data: bytes::Bytes::new(),
+    };
+}

@@ -1,0 +1,17 @@
+//! Which offers are used for which instances, and the tasks that result.
+//!
+//! - [`place`], [`spread`], [`funnel`], `offers`: which offers are used, and why others are not.
+//! - `roles`: which offers are for which app. `waiting`: the demand that the master hears.
+//! - `launch`, [`ports`], [`container_info`]: a task with its ports, container and image.
+//! - [`absence`]: agents with a maintenance window.
+
+pub mod absence;
+pub mod container_info;
+pub mod funnel;
+pub(super) mod launch;
+pub(super) mod offers;
+pub mod place;
+pub mod ports;
+pub(super) mod roles;
+pub mod spread;
+pub(super) mod waiting;

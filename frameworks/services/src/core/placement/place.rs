@@ -1,0 +1,523 @@
+//! Whether one more instance fits an offer, and the task that results.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use allotment_framework_sdk::Extras;
+use allotment_framework_sdk::api::health_check::{HttpCheckInfo, TcpCheckInfo, Type};
+use allotment_framework_sdk::api::{self, Command, Offer, Operation};
+use allotment_types::{Fixed, Name, Random, Ranges, Resources, TaskId};
+use prost::Message;
+
+use crate::core::app::{App, CheckProtocol, HealthCheck};
+use crate::core::check::Program;
+use crate::core::constraint::{Peers, Place};
+use crate::core::id::InstanceId;
+use crate::core::ports::Port;
+use crate::core::secret::Variable;
+use crate::core::{container_info, ports, secret};
+
+/// Why an offer was not used, in the order in which it is examined; Marathon's names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    /// The app takes only resources reserved for its role.
+    UnfulfilledRole,
+    /// A constraint stands against it.
+    UnfulfilledConstraint,
+    /// Too few cores.
+    InsufficientCpus,
+    /// Too little memory.
+    InsufficientMemory,
+    /// Too little disk.
+    InsufficientDisk,
+    /// Too few GPUs.
+    InsufficientGpus,
+    /// Too few ports, or not the required ones.
+    InsufficientPorts,
+    /// The agent is about to be away.
+    AgentMaintenance,
+}
+
+impl Reason {
+    /// Every reason in order.
+    pub const ALL: [Self; 8] = [
+        Self::UnfulfilledRole,
+        Self::UnfulfilledConstraint,
+        Self::InsufficientCpus,
+        Self::InsufficientMemory,
+        Self::InsufficientDisk,
+        Self::InsufficientGpus,
+        Self::InsufficientPorts,
+        Self::AgentMaintenance,
+    ];
+
+    /// Marathon's name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::UnfulfilledRole => "UnfulfilledRole",
+            Self::UnfulfilledConstraint => "UnfulfilledConstraint",
+            Self::InsufficientCpus => "InsufficientCpus",
+            Self::InsufficientMemory => "InsufficientMemory",
+            Self::InsufficientDisk => "InsufficientDisk",
+            Self::InsufficientGpus => "InsufficientGpus",
+            Self::InsufficientPorts => "InsufficientPorts",
+            Self::AgentMaintenance => "AgentMaintenance",
+        }
+    }
+}
+
+/// An offer and what is left of it.
+#[derive(Debug)]
+pub struct Room {
+    /// The offer.
+    pub offer: Offer,
+    /// What constraints see of its agent.
+    pub place: Place,
+    /// The id of the only app that may use it.
+    pub earmark: Option<String>,
+    /// Resources that no task of this turn took, volumes aside.
+    pub left: Resources,
+    /// Persistent volumes that no task of this turn took.
+    pub volumes: Resources,
+    /// What is done with it instead of launching.
+    pub operations: Vec<Operation>,
+    /// What is launched on it.
+    pub tasks: Vec<api::Task>,
+    /// Pods that are launched on it.
+    pub groups: Vec<Operation>,
+    /// What is said in addition of both.
+    pub extras: Extras,
+    /// How many bytes these tasks have, about.
+    pub len: usize,
+}
+
+impl Room {
+    /// Whether the offer is earmarked for this app.
+    pub fn is_for(&self, app: &App) -> bool {
+        self.earmark.as_deref() == Some(app.id.as_str())
+    }
+
+    /// The whole offer.
+    pub fn new(offer: Offer) -> Self {
+        Self {
+            place: Place::of(&offer),
+            earmark: None,
+            left: (offer.resources)
+                .filter(|_, lot| lot.volume().is_none() && !lot.is_unchoppable()),
+            volumes: (offer.resources).filter(|_, lot| lot.volume().is_some()),
+            operations: Vec::new(),
+            tasks: Vec::new(),
+            groups: Vec::new(),
+            extras: Extras::default(),
+            len: 0,
+            offer,
+        }
+    }
+}
+
+/// What an app takes of these resources by its `acceptedResourceRoles`.
+pub fn accepted<'a>(app: &App, all: &'a Resources) -> Cow<'a, Resources> {
+    let Some(roles) = &app.accepted_resource_roles else {
+        return Cow::Borrowed(all);
+    };
+    // Beside `*` there is only the app's own role, and nothing of another one is offered to it.
+    Cow::Owned(all.filter(|_, lot| {
+        roles
+            .iter()
+            .any(|role| (role == "*") == lot.reserved_for().is_none())
+    }))
+}
+
+/// Whether one more instance of `app` fits into `left` of an agent at `place`.
+///
+/// # Errors
+/// The first [`Reason`] against it.
+pub fn fits(app: &App, left: &Resources, place: &Place, peers: &Peers<'_>) -> Result<(), Reason> {
+    let (is_used_up, left, asked) = (left.is_empty(), accepted(app, left), app.amounts());
+    if left.is_empty() && !is_used_up {
+        return Err(Reason::UnfulfilledRole);
+    }
+    if !suits(app, place, peers) {
+        return Err(Reason::UnfulfilledConstraint);
+    }
+    for (name, asked, reason) in [
+        (Name::CPUS, asked.cpus, Reason::InsufficientCpus),
+        (Name::MEM, asked.mem, Reason::InsufficientMemory),
+        (Name::DISK, asked.disk, Reason::InsufficientDisk),
+        (
+            Name::GPUS,
+            Fixed::units(app.gpus.into()),
+            Reason::InsufficientGpus,
+        ),
+    ] {
+        if left.scalar(&name) < asked {
+            return Err(reason);
+        }
+    }
+    if ports_fit(app, &left.ports()) {
+        Ok(())
+    } else {
+        Err(Reason::InsufficientPorts)
+    }
+}
+
+/// Whether no constraint stands against one more instance at `place`.
+pub fn suits(app: &App, place: &Place, peers: &Peers<'_>) -> bool {
+    app.constraints
+        .iter()
+        .all(|c| c.judge(place, peers).is_ok())
+}
+
+/// Of what an agent has, the numbers that a socket can be bound to: agents may declare any.
+pub fn usable_ports(left: &Ranges) -> Ranges {
+    let impossible = left.difference(&Ranges::new([(1, u64::from(u16::MAX))]));
+    left.difference(&impossible)
+}
+
+fn ports_fit(app: &App, left: &Ranges) -> bool {
+    let left = &usable_ports(left);
+    left.contains(&ports::required(app)) && left.count() >= ports::count(app)
+}
+
+/// How many instances of `app` fit into `left` at once, constraints aside.
+pub fn capacity(app: &App, left: &Resources) -> u64 {
+    let (scalars, left) = (app.scalars(), accepted(app, left));
+    let fit = scalars.scalars().filter_map(|(name, asked)| {
+        let held = left.scalar(name).thousandths();
+        held.checked_div(asked.thousandths())
+    });
+    let n_ports = usable_ports(&left.ports()).count();
+    // A required port is there once.
+    let required = (!ports::required(app).is_empty()).then_some(1);
+    let all = fit
+        .chain(n_ports.checked_div(ports::count(app)))
+        .chain(required);
+    all.min().unwrap_or(u64::MAX)
+}
+
+/// Chooses host ports in the order of the definitions. The start is drawn, so that a port that
+/// was just given back is not taken again at once.
+pub fn choose_ports(app: &App, left: &Ranges, random: &mut Random) -> Vec<u16> {
+    let free = usable_ports(left).difference(&ports::required(app));
+    let start = usize::try_from(random.below(free.count())).unwrap_or(0);
+    let mut drawn = free.numbers().skip(start).chain(free.numbers().take(start));
+    ports::wanted(app)
+        .filter_map(|port| match port {
+            0 => drawn.next().and_then(|port| u16::try_from(port).ok()),
+            fixed => Some(fixed),
+        })
+        .collect()
+}
+
+/// What a task with these ports uses.
+pub fn resources(app: &App, ports: &[u16]) -> Resources {
+    let ranges = ports
+        .iter()
+        .map(|port| (u64::from(*port), u64::from(*port)));
+    app.scalars().with_ranges(Name::PORTS, Ranges::new(ranges))
+}
+
+/// The task to launch with these host ports.
+pub fn task(app: &App, instance: &InstanceId, id: TaskId, host: &str, given: &[u16]) -> api::Task {
+    let ports = ports::of(app, given);
+    let uris = app.fetch.iter().map(|file| api::Uri {
+        value: file.uri.clone(),
+        executable: file.executable,
+        extract: file.extract,
+        cache: file.cache,
+        output_file: file.dest_path.clone(),
+    });
+    let mut labels = app.labels.clone();
+    labels.insert(
+        "MARATHON_INSTANCE_ID".to_owned(),
+        instance.as_str().to_owned(),
+    );
+    let name = task_name(app);
+    api::Task {
+        discovery: ports::discovery(app, name.clone(), &ports),
+        name,
+        env: env(app, &id, host, &ports),
+        uris: uris.collect(),
+        user: app.user.clone(),
+        kill_grace: app
+            .task_kill_grace_period_seconds
+            .map(std::time::Duration::from_secs),
+        labels,
+        health_check: app
+            .agents_check()
+            .and_then(|i| agents_check(app.health_checks.get(i)?, &ports)),
+        ..api::Task::new(
+            id,
+            resources(app, given),
+            container_info::command(app, &ports),
+        )
+    }
+}
+
+/// About how many bytes a task has on its way to the agent: its texts, and as much as the rest of a
+/// small one.
+pub fn len(task: &api::Task) -> usize {
+    let pairs = |map: &BTreeMap<String, String>| -> usize {
+        map.iter()
+            .map(|(key, value)| key.len() + value.len() + 8)
+            .sum()
+    };
+    let uris: usize = task.uris.iter().map(|uri| uri.value.len() + 16).sum();
+    let discovery = task.discovery.as_ref().map_or(0, Message::encoded_len);
+    let secrets = task.env.values().filter_map(|value| secret::awaited(value));
+    let secrets = secrets.count() * secret::LEN_MAX;
+    secrets
+        + pairs(&task.env)
+        + pairs(&task.labels)
+        + command_len(&task.command)
+        + uris
+        + discovery
+        + 512
+}
+
+fn command_len(command: &Command) -> usize {
+    let texts = |texts: &[String]| texts.iter().map(String::len).sum::<usize>();
+    match command {
+        Command::Shell(line) => line.len(),
+        Command::Exec { program, arguments } => program.len() + texts(arguments),
+        Command::OfImage { arguments } => texts(arguments),
+        Command::InContainer { command, container } => {
+            command_len(command) + container_info::len(container)
+        }
+        Command::InExecutor { data, .. } => data.len(),
+    }
+}
+
+/// A health check as the agent understands it; `None` when the instance lacks its port.
+pub(in crate::core) fn agents_check(
+    check: &HealthCheck,
+    ports: &[Port<'_>],
+) -> Option<api::HealthCheck> {
+    // It asks from where the instance itself is.
+    let inside = ports.get(check.port_index.unwrap_or(0));
+    let port = check.port.or_else(|| inside.map(|port| port.inside));
+    // A double holds every number of seconds that an app may name.
+    let seconds = |seconds: u64| u32::try_from(seconds).map(f64::from).ok();
+    let mut wire = api::HealthCheck {
+        delay_seconds: seconds(check.delay_seconds),
+        interval_seconds: seconds(check.interval_seconds),
+        timeout_seconds: seconds(check.timeout_seconds),
+        grace_period_seconds: seconds(check.grace_period_seconds),
+        consecutive_failures: Some(match check.max_consecutive_failures {
+            // Never kill.
+            0 => u32::MAX,
+            n => n,
+        }),
+        ..Default::default()
+    };
+    let protocol = check
+        .ip_protocol
+        .as_ref()
+        .map(|_| allotment_proto::mesos::network_info::Protocol::IPv6.into());
+    match check.protocol {
+        CheckProtocol::Command => {
+            wire.r#type = Some(Type::Command.into());
+            wire.command = check
+                .command
+                .as_ref()
+                .map(|command| match command.argv.as_slice() {
+                    [] => Program::Shell(command.value.clone()).to_wire(),
+                    argv => Program::Argv(argv.to_vec()).to_wire(),
+                });
+        }
+        CheckProtocol::Http
+        | CheckProtocol::Https
+        | CheckProtocol::MesosHttp
+        | CheckProtocol::MesosHttps => {
+            let tls = matches!(
+                check.protocol,
+                CheckProtocol::Https | CheckProtocol::MesosHttps
+            );
+            wire.r#type = Some(Type::Http.into());
+            wire.http = Some(HttpCheckInfo {
+                scheme: Some(if tls { "https" } else { "http" }.to_owned()),
+                port: port?.into(),
+                protocol,
+                path: check.path.clone(),
+                ..Default::default()
+            });
+        }
+        CheckProtocol::Tcp | CheckProtocol::MesosTcp => {
+            wire.r#type = Some(Type::Tcp.into());
+            wire.tcp = Some(TcpCheckInfo {
+                port: port?.into(),
+                protocol,
+            });
+        }
+    }
+    Some(wire)
+}
+
+/// The parts of the path from last to first, joined by dots, as Marathon names tasks.
+fn task_name(app: &App) -> String {
+    let mut parts: Vec<&str> = app
+        .id
+        .as_str()
+        .split('/')
+        .filter(|p| !p.is_empty())
+        .collect();
+    parts.reverse();
+    parts.join(".")
+}
+
+/// Labels longer than this are left out of the environment, as in Marathon.
+const LABEL_LEN_MAX: usize = 512;
+
+/// The environment of a task; the app's own variables win over generated ones.
+pub fn env(app: &App, id: &TaskId, host: &str, ports: &[Port<'_>]) -> BTreeMap<String, String> {
+    let mut env = BTreeMap::new();
+    let mut set = |key: String, value: String| {
+        env.insert(key, value);
+    };
+    set("HOST".into(), host.to_owned());
+    set("MESOS_TASK_ID".into(), id.as_str().to_owned());
+    set("MARATHON_APP_ID".into(), app.id.as_str().to_owned());
+    set("MARATHON_APP_VERSION".into(), app.version.to_string());
+    if let Some(image) = app.image() {
+        set("MARATHON_APP_DOCKER_IMAGE".into(), image.to_owned());
+    }
+    for (name, amount) in [
+        ("CPUS", app.cpus),
+        ("MEM", app.mem),
+        ("DISK", app.disk),
+        ("GPUS", Fixed::units(app.gpus.into())),
+    ] {
+        // Scala's text of a double: always with a decimal point.
+        set(
+            format!("MARATHON_APP_RESOURCE_{name}"),
+            format!("{:?}", amount.as_f64()),
+        );
+    }
+    let mut names = Vec::new();
+    for (key, value) in &app.labels {
+        if key.len() >= LABEL_LEN_MAX || value.len() >= LABEL_LEN_MAX {
+            continue;
+        }
+        let name = variable(key);
+        set(format!("MARATHON_APP_LABEL_{name}"), value.clone());
+        names.push(name);
+    }
+    set("MARATHON_APP_LABELS".into(), names.join(" "));
+    env.extend(ports::env(ports));
+    env.extend(container_info::external_volumes(app));
+    env.extend(app.env.iter().map(|(name, value)| {
+        let value = match value {
+            Variable::Text(text) => text.clone(),
+            Variable::Secret { secret } => secret::placeholder(app.source_of(secret)),
+        };
+        (name.clone(), value)
+    }));
+    env
+}
+
+/// A name that a shell can read: upper case, runs of anything else than letters, digits and `_` as
+/// one `_`.
+pub(in crate::core) fn variable(key: &str) -> String {
+    let mut name = String::with_capacity(key.len());
+    let mut in_run = false;
+    for c in key.chars() {
+        let plain = c.is_ascii_alphanumeric() || c == '_';
+        if plain {
+            name.push(c.to_ascii_uppercase());
+        } else if !in_run {
+            name.push('_');
+        }
+        in_run = !plain;
+    }
+    name
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::testing::app;
+
+    fn ranges(text: &str) -> Ranges {
+        text.parse::<Resources>().unwrap().ports()
+    }
+
+    #[test]
+    fn the_environment_has_marathons_variables_and_the_apps_own_win() {
+        let mut app = app(r#"{"id":"/shop/web","cmd":"serve","cpus":0.5,"mem":64,
+                "labels":{"HAProxy-Group.x":"a b"},"env":{"HOST":"mine","X":"1"},
+                "portDefinitions":[{"port":10080,"name":"http"},{"port":0,"name":"admin-api"}]}"#);
+        app.port_definitions[1].port = 10_001;
+        let id = TaskId::parse("shop_web.instance-u._app.1").unwrap();
+        let ports = ports::of(&app, &[31_005, 31_006]);
+        let env = env(&app, &id, "h1", &ports);
+        let lines: Vec<String> = env.iter().map(|(k, v)| format!("{k}={v}")).collect();
+        insta::assert_snapshot!(lines.join("\n"), @r"
+        HOST=mine
+        MARATHON_APP_ID=/shop/web
+        MARATHON_APP_LABELS=HAPROXY_GROUP_X
+        MARATHON_APP_LABEL_HAPROXY_GROUP_X=a b
+        MARATHON_APP_RESOURCE_CPUS=0.5
+        MARATHON_APP_RESOURCE_DISK=0.0
+        MARATHON_APP_RESOURCE_GPUS=0.0
+        MARATHON_APP_RESOURCE_MEM=64.0
+        MARATHON_APP_VERSION=1970-01-01T00:00:00.000Z
+        MESOS_TASK_ID=shop_web.instance-u._app.1
+        PORT=31005
+        PORT0=31005
+        PORT1=31006
+        PORTS=31005,31006
+        PORT_10001=31006
+        PORT_10080=31005
+        PORT_ADMIN-API=31006
+        PORT_ADMIN_API=31006
+        PORT_HTTP=31005
+        X=1
+        ");
+    }
+
+    #[test]
+    fn required_ports_must_be_in_the_offer() {
+        let app = app(r#"{"id":"/a","cmd":"serve","requirePorts":true,"ports":[80,0]}"#);
+        let peers = Peers::default();
+        let fit = |text: &str| {
+            let left: Resources = format!("cpus:4; mem:512; {text}").parse().unwrap();
+            fits(&app, &left, &Place::default(), &peers)
+        };
+        assert_eq!(fit("ports:[80-80, 90-90]"), Ok(()));
+        assert_eq!(fit("ports:[80-80]"), Err(Reason::InsufficientPorts));
+        assert_eq!(fit("ports:[90-99]"), Err(Reason::InsufficientPorts));
+        let chosen = choose_ports(&app, &ranges("ports:[80-80, 90-90]"), &mut Random::new(1));
+        assert_eq!(chosen, [80, 90]);
+    }
+
+    #[test]
+    fn ports_that_no_socket_can_have_are_not_there() {
+        let app = app(r#"{"id":"/a","cmd":"serve","ports":[0,0]}"#);
+        let fit = |range: (u64, u64)| {
+            let left: Resources = "cpus:4; mem:512".parse().unwrap();
+            let left = left.with_ranges(Name::PORTS, Ranges::new([range]));
+            fits(&app, &left, &Place::default(), &Peers::default())
+        };
+        assert_eq!(fit((70_000, 70_010)), Err(Reason::InsufficientPorts));
+        assert_eq!(fit((0, 1)), Err(Reason::InsufficientPorts));
+        assert_eq!(fit((65_534, 65_540)), Ok(()));
+        let edge = Ranges::new([(65_534, 65_540)]);
+        let mut chosen = choose_ports(&app, &edge, &mut Random::new(1));
+        chosen.sort_unstable();
+        assert_eq!(chosen, [65_534, 65_535]);
+    }
+
+    #[test]
+    fn the_first_reason_in_marathons_order_is_told() {
+        let app = app(r#"{"id":"/a","cmd":"serve","cpus":2,"mem":256,"disk":10}"#);
+        let peers = Peers::default();
+        let fit = |text: &str| fits(&app, &text.parse().unwrap(), &Place::default(), &peers);
+        assert_eq!(fit("mem:1"), Err(Reason::InsufficientCpus));
+        assert_eq!(fit("cpus:2; mem:1"), Err(Reason::InsufficientMemory));
+        assert_eq!(fit("cpus:2; mem:256"), Err(Reason::InsufficientDisk));
+        assert_eq!(
+            fit("cpus:2; mem:256; disk:10"),
+            Err(Reason::InsufficientPorts)
+        );
+    }
+}

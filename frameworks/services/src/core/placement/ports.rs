@@ -1,0 +1,248 @@
+//! The ports of an instance, on the host's network and on one of its own: what an offer must hold
+//! for them, where each can be reached, and what the instance and others are told.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_proto::mesos;
+use allotment_types::Ranges;
+
+use crate::core::app::{App, HealthCheck};
+use crate::core::place::variable;
+
+/// One port of a launched instance.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Port<'a> {
+    /// Where the agent has it; `None` for one that is not published.
+    pub host: Option<u16>,
+    /// Where the instance listens; on the host's network that is the same.
+    pub inside: u16,
+    /// What the definition names: a service port or a container port; 0 for none.
+    asked: u16,
+    pub(in crate::core) name: Option<&'a str>,
+    /// `tcp`, `udp` or `udp,tcp`.
+    protocol: &'a str,
+    labels: &'a BTreeMap<String, String>,
+}
+
+/// Container ports of mappings that name none and are not published begin here.
+const UNNAMED_FIRST: u16 = 10_000;
+
+/// The host ports that an instance asks for, in the order of its definition; 0 for any.
+pub fn wanted(app: &App) -> impl Iterator<Item = u16> {
+    let definitions = app.port_definitions.iter();
+    let definitions = definitions.map(|d| if app.require_ports { d.port } else { 0 });
+    definitions.chain(app.port_mappings().iter().filter_map(|m| m.host_port))
+}
+
+/// The host ports that must be those and no others.
+pub fn required(app: &App) -> Ranges {
+    let fixed = wanted(app).filter(|port| *port != 0);
+    Ranges::new(fixed.map(|port| (u64::from(port), u64::from(port))))
+}
+
+/// How many host ports an instance takes; one that serves TCP and UDP by two mappings counts once.
+pub fn count(app: &App) -> u64 {
+    let any = wanted(app).filter(|port| *port == 0).count();
+    required(app).count() + u64::try_from(any).unwrap_or(u64::MAX)
+}
+
+/// The ports of an instance that got the host ports `given`, in the order in which they are
+/// [`wanted`].
+pub fn of<'a>(app: &'a App, given: &[u16]) -> Vec<Port<'a>> {
+    let mut given = given.iter().copied();
+    let mut ports = Vec::with_capacity(app.n_ports());
+    for definition in &app.port_definitions {
+        if let Some(host) = given.next() {
+            ports.push(Port {
+                host: Some(host),
+                inside: host,
+                asked: definition.port,
+                name: definition.name.as_deref(),
+                protocol: &definition.protocol,
+                labels: &definition.labels,
+            });
+        }
+    }
+    let mappings = app.port_mappings();
+    let named: BTreeSet<u16> = mappings.iter().map(|m| m.container_port).collect();
+    let mut unnamed = (UNNAMED_FIRST..).filter(|port| !named.contains(port));
+    for mapping in mappings {
+        let host = mapping.host_port.and_then(|_| given.next());
+        let named = Some(mapping.container_port).filter(|port| *port != 0);
+        let Some(inside) = named.or(host).or_else(|| unnamed.next()) else {
+            continue;
+        };
+        ports.push(Port {
+            host,
+            inside,
+            asked: mapping.container_port,
+            name: mapping.name.as_deref(),
+            protocol: &mapping.protocol,
+            labels: &mapping.labels,
+        });
+    }
+    ports
+}
+
+impl<'a> Port<'a> {
+    /// Where it is reached: at the agent if it is published there, else at the instance's address.
+    pub fn reached(&self) -> u16 {
+        self.host.unwrap_or(self.inside)
+    }
+
+    /// `tcp` and `udp`, one by one.
+    pub fn protocols(&self) -> impl Iterator<Item = &'a str> {
+        self.protocol.split(',').map(str::trim)
+    }
+}
+
+/// Variables about ports, as Marathon makes them.
+pub fn env(ports: &[Port<'_>]) -> BTreeMap<String, String> {
+    let mut env = BTreeMap::new();
+    let mut set = |key: String, port: u16| env.insert(key, port.to_string());
+    for (i, port) in ports.iter().enumerate() {
+        let reached = port.reached();
+        set(format!("PORT{i}"), reached);
+        let number = if port.asked == 0 { reached } else { port.asked };
+        set(format!("PORT_{number}"), reached);
+        if let Some(name) = port.name {
+            // Marathon keeps a dash, which no shell can read; so there is the other name too.
+            set(format!("PORT_{}", name.to_ascii_uppercase()), reached);
+            set(format!("PORT_{}", variable(name)), reached);
+        }
+    }
+    // Container ports that the definition names are known to the program anyway.
+    let chosen = ports.iter().filter(|p| p.host.is_some() || p.asked == 0);
+    let chosen: Vec<u16> = chosen.map(Port::reached).collect();
+    if let Some(first) = chosen.first() {
+        set("PORT".to_owned(), *first);
+        let all: Vec<String> = chosen.iter().map(u16::to_string).collect();
+        env.insert("PORTS".to_owned(), all.join(","));
+    }
+    env
+}
+
+/// What service discovery is told; `name` is the task's.
+pub fn discovery(app: &App, name: String, ports: &[Port<'_>]) -> Option<mesos::DiscoveryInfo> {
+    if ports.is_empty() {
+        return None;
+    }
+    let mut told = Vec::new();
+    for port in ports {
+        let mut labels = port.labels.clone();
+        if app.has_own_network() {
+            let scope = if port.host.is_some() {
+                "host"
+            } else {
+                "container"
+            };
+            labels.insert("network-scope".to_owned(), scope.to_owned());
+        }
+        for protocol in port.protocols() {
+            told.push(mesos::Port {
+                number: port.reached().into(),
+                name: port.name.map(str::to_owned),
+                protocol: Some(protocol.to_owned()),
+                visibility: None,
+                labels: (!labels.is_empty()).then(|| labels_of(&labels)),
+            });
+        }
+    }
+    Some(mesos::DiscoveryInfo {
+        visibility: mesos::discovery_info::Visibility::Framework.into(),
+        name: Some(name),
+        ports: Some(mesos::Ports { ports: told }),
+        ..Default::default()
+    })
+}
+
+/// Labels on the wire.
+pub fn labels_of(labels: &BTreeMap<String, String>) -> mesos::Labels {
+    let labels = labels.iter().map(|(key, value)| mesos::Label {
+        key: key.clone(),
+        value: Some(value.clone()),
+    });
+    mesos::Labels {
+        labels: labels.collect(),
+    }
+}
+
+/// Where a health check asks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Asked {
+    /// This port of the agent.
+    Agent(u16),
+    /// This port at the instance's own address.
+    Instance(u16),
+}
+
+/// Where a check asks that this framework makes; `None` when the instance lacks its port.
+pub fn asked(app: &App, check: &HealthCheck, given: &[u16]) -> Option<Asked> {
+    if let Some(port) = check.port {
+        return Some(if app.has_own_address() {
+            Asked::Instance(port)
+        } else {
+            Asked::Agent(port)
+        });
+    }
+    let ports = of(app, given);
+    let port = ports.get(check.port_index.unwrap_or(0))?;
+    Some(port.host.map_or(Asked::Instance(port.inside), Asked::Agent))
+}
+
+/// Where the port of this name is reached.
+pub fn named(app: &App, name: &str, given: &[u16]) -> Option<Asked> {
+    let ports = of(app, given);
+    let port = ports.iter().find(|port| port.name == Some(name))?;
+    Some(port.host.map_or(Asked::Instance(port.inside), Asked::Agent))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::testing::app;
+
+    fn env_of(json: &str, given: &[u16]) -> String {
+        let app = app(json);
+        let env = env(&of(&app, given));
+        let lines: Vec<String> = env.iter().map(|(k, v)| format!("{k}={v}")).collect();
+        lines.join(" ")
+    }
+
+    #[test]
+    fn a_bridge_has_host_ports_in_the_environment_by_the_names_of_container_ports() {
+        let json = r#"{"id":"/a","container":{"docker":{"image":"nginx"},"portMappings":[
+            {"containerPort":80,"name":"http"},{"containerPort":0},{"containerPort":53,"hostPort":53,"protocol":"udp"}
+        ]},"networks":[{"mode":"container/bridge"}]}"#;
+        assert_eq!(
+            env_of(json, &[31_000, 31_001, 53]),
+            "PORT=31000 PORT0=31000 PORT1=31001 PORT2=53 PORTS=31000,31001,53 PORT_31001=31001 \
+             PORT_53=53 PORT_80=31000 PORT_HTTP=31000"
+        );
+    }
+
+    #[test]
+    fn a_network_of_its_own_has_container_ports_there() {
+        let json = r#"{"id":"/a","container":{"docker":{"image":"nginx"},"portMappings":[
+            {"containerPort":80},{"containerPort":0},{"containerPort":90,"hostPort":0}
+        ]},"networks":[{"mode":"container","name":"blue"}]}"#;
+        assert_eq!(
+            env_of(json, &[31_000]),
+            "PORT=10000 PORT0=80 PORT1=10000 PORT2=31000 PORTS=10000,31000 PORT_10000=10000 \
+             PORT_80=80 PORT_90=31000"
+        );
+    }
+
+    #[test]
+    fn one_host_port_for_two_protocols_is_asked_for_once() {
+        let app = app(
+            r#"{"id":"/dns","container":{"docker":{"image":"dns"},"portMappings":[
+            {"containerPort":53,"hostPort":53},{"containerPort":53,"hostPort":53,"protocol":"udp"},
+            {"containerPort":80,"hostPort":0}]},"networks":[{"mode":"container/bridge"}]}"#,
+        );
+        assert_eq!(count(&app), 2);
+        let ports = of(&app, &[53, 53, 31_000]);
+        let reached: Vec<u16> = ports.iter().map(Port::reached).collect();
+        assert_eq!(reached, [53, 53, 31_000]);
+    }
+}

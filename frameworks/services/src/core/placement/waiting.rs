@@ -1,0 +1,328 @@
+//! Waiting instances as demand for the master, and the disruption budgets of running ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use allotment_framework_sdk::TaskState;
+use allotment_framework_sdk::demand::{
+    AgentGroup, ENTRIES_MAX, PRIORITY_SERVICE, RunTime, Shape, TaskPolicy, Waiting,
+};
+use allotment_framework_sdk::plan::{Plan, WaitReason};
+use allotment_proto::policy::PRIORITY;
+use allotment_types::{Fixed, Name, Resources, Role, Timestamp};
+
+use crate::core::answer::Warning;
+use crate::core::app::App;
+use crate::core::constraint::{Constraint, Peers, Place};
+use crate::core::id::AppId;
+use crate::core::instance::{Goal, Instance};
+use crate::core::{AppState, Core, Effect, place, ports, spread};
+
+/// The most instances of one app with persistent volumes that are stated; each takes an entry.
+const RESIDENTS_MAX: usize = 16;
+/// The most replaced tasks that one entry names.
+const REPLACED_MAX: usize = 256;
+
+/// The demand of one app, kept until the app or the agents change.
+#[derive(Debug)]
+pub(in crate::core) struct AppDemand {
+    is_too_large: bool,
+    entries: Vec<Waiting>,
+}
+
+impl Core {
+    /// Whether some instance could be launched now.
+    pub(in crate::core) fn wants_offers(&self, now: Timestamp) -> bool {
+        self.apps_that_wait(now).next().is_some()
+    }
+
+    /// The apps with an instance that could be launched now.
+    fn apps_that_wait(&self, now: Timestamp) -> impl Iterator<Item = &AppState> {
+        let waits = move |state: &&AppState| {
+            state.funnel.since.is_some()
+                && state.asks_tag.is_none()
+                && state.backoff.until(now).is_none()
+                && self.fleet(&state.spec.id).any(|i| i.task.is_none())
+        };
+        self.apps.values().filter(waits)
+    }
+
+    pub(in crate::core) fn on_cluster_plan(&mut self, plan: Plan) {
+        if !Arc::ptr_eq(&self.plan.agents, &plan.agents) {
+            self.app_demands.clear();
+        }
+        self.plan = plan;
+    }
+
+    /// Tells the master which instances wait, when that changed.
+    pub(in crate::core) fn say_what_waits(&mut self, now: Timestamp) {
+        let mut apps: Vec<_> = self
+            .apps_that_wait(now)
+            .filter_map(|state| Some((state.funnel.since, self.current(&state.spec.id)?)))
+            .collect();
+        apps.sort_by_key(|(since, app)| (std::cmp::Reverse(priority(app)), *since));
+        let mut by_role: BTreeMap<Role, [Vec<Waiting>; 2]> = self
+            .all_roles()
+            .into_iter()
+            .map(|role| (role, Default::default()))
+            .collect();
+        for (_, app) in apps {
+            let Some(lists) = by_role
+                .get_mut(&self.role_of(&app))
+                .filter(|lists| lists[0].len() < ENTRIES_MAX)
+            else {
+                continue;
+            };
+            if !self.app_demands.contains_key(&app.id) {
+                let demand = AppDemand {
+                    is_too_large: self.size_warning(&app).is_some(),
+                    entries: self.entries(&app),
+                };
+                self.app_demands.insert(app.id.clone(), demand);
+            }
+            let demand = &self.app_demands[&app.id];
+            lists[usize::from(demand.is_too_large)].extend_from_slice(&demand.entries);
+        }
+        (self.demands.watch_agents, self.demands.protect_unlabelled) = (true, true);
+        let keep_offers = self.demands.keep_offers;
+        for (role, [mut entries, too_large]) in by_role {
+            entries.sort_by_key(|entry| entry.replaces.is_empty());
+            entries.extend(too_large);
+            entries.truncate(ENTRIES_MAX);
+            // An app that asks for nothing cannot be stated, and takes any offer.
+            let n_entries = entries.len();
+            entries.retain(|entry| entry.tasks.iter().all(|shape| !shape.resources.is_empty()));
+            self.demands.keep_offers = keep_offers || entries.len() < n_entries;
+            let stated = self.demands.state(&role, entries);
+            self.out
+                .then
+                .extend(stated.map(|(call, extras)| Effect::CallWith(call, extras)));
+        }
+    }
+
+    fn entries(&self, app: &App) -> Vec<Waiting> {
+        let waiting = || {
+            self.fleet(&app.id)
+                .filter(|instance| instance.task.is_none())
+        };
+        let coupled: Vec<&Constraint> = app
+            .constraints
+            .iter()
+            .filter(|c| c.most_per_value().is_some() || c.is_spread() || c.is_chosen_by_first())
+            .collect();
+        // Agent groups express one constraint between instances. With more, each placement
+        // changes where the next instance may go.
+        let is_sequential = coupled.len() > 1
+            || coupled
+                .iter()
+                .any(|c| c.is_chosen_by_first() || (c.is_spread() && c.number().is_some()));
+        let mut shape = shape(app);
+        shape.eligible = self.eligible(app, &coupled);
+        let mut entry = Waiting::new(app.id.as_str(), vec![shape], waiting().count());
+        entry.priority = priority(app);
+        entry.run_time = RunTime::Unlimited;
+        entry.protected = app.upgrade_strategy.healthy_min(app.instances) > 0;
+        if !app.is_resident() {
+            entry.startable = is_sequential.then_some(1);
+            entry.spread = !is_sequential && app.instances > 1;
+            let kept = self.kept_config(app);
+            let outgoing = self
+                .fleet(&app.id)
+                .filter(|instance| self.is_outgoing(instance, kept));
+            entry.replaces = outgoing
+                .filter_map(|instance| Some(instance.task.as_ref()?.id.clone()))
+                .take(REPLACED_MAX)
+                .collect();
+            return vec![entry];
+        }
+        let (housed, new): (Vec<&Instance>, Vec<&Instance>) =
+            waiting().partition(|instance| instance.home.is_some());
+        let n_new = if coupled.is_empty() {
+            RESIDENTS_MAX
+        } else {
+            usize::from(housed.is_empty())
+        };
+        // Offers are matched to the last instance first.
+        let instances = housed
+            .into_iter()
+            .chain(new.into_iter().rev().take(n_new))
+            .take(RESIDENTS_MAX);
+        instances
+            .map(|instance| {
+                let mut entry = entry.clone();
+                (entry.key, entry.count, entry.volumes) =
+                    (key(instance), 1, instance.home.is_some());
+                let shape = &mut entry.tasks[0];
+                match &instance.home {
+                    Some(home) => {
+                        let suits = shape.eligible.as_ref().is_none_or(|groups| {
+                            groups
+                                .iter()
+                                .any(|group| group.agents.contains(&home.agent))
+                        });
+                        shape.eligible = Some(AgentGroup::only(suits.then(|| home.agent.clone())));
+                    }
+                    None => shape.resources.add(&volume_disk(app)),
+                }
+                entry
+            })
+            .collect()
+    }
+
+    /// The agents that may take another instance, grouped by the first of the `coupled` constraints.
+    fn eligible(&self, app: &App, coupled: &[&Constraint]) -> Option<Arc<Vec<AgentGroup>>> {
+        let is_leaving = |agent: &allotment_framework_sdk::Offer| {
+            self.absences.is_soon(&agent.agent)
+                || agent
+                    .unavailability
+                    .is_some_and(|away| away.start <= self.now + self.settings.leave_ahead)
+        };
+        if app.constraints.is_empty()
+            && self.region.is_none()
+            && !self.plan.agents.values().any(|agent| is_leaving(agent))
+        {
+            return None;
+        }
+        let places = self.peers(app).places;
+        let counts: Vec<_> = coupled
+            .iter()
+            .map(|c| (*c, spread::groups(&places, &c.field)))
+            .collect();
+        // One peer decides CLUSTER; `counts` decides the rest without a pass over all for each agent.
+        let first_peer = Peers {
+            places: places.iter().copied().take(1).collect(),
+            ..Peers::default()
+        };
+        let mut groups: BTreeMap<String, AgentGroup> = BTreeMap::new();
+        for agent in self.plan.agents.values().filter(|agent| !is_leaving(agent)) {
+            let place = Place::of(agent);
+            let mut levels = counts.iter().map(|(c, counts)| {
+                let value = place.get(&c.field).unwrap_or_default();
+                let running = counts.get(value).copied().unwrap_or(0);
+                (
+                    value,
+                    running,
+                    c.most_per_value().map(|most| most.saturating_sub(running)),
+                )
+            });
+            if self.is_abroad(app, &place)
+                || !place::suits(app, &place, &first_peer)
+                || levels.clone().any(|(.., capacity)| capacity == Some(0))
+            {
+                continue;
+            }
+            let (value, running, capacity) = levels.next().unwrap_or_default();
+            groups
+                .entry(value.to_owned())
+                .or_insert_with(|| AgentGroup {
+                    agents: Vec::new(),
+                    capacity,
+                    running,
+                })
+                .agents
+                .push(agent.agent.clone());
+        }
+        Some(Arc::new(groups.into_values().collect()))
+    }
+
+    /// Lets the master preempt the ready instances above the app's minimum capacity.
+    pub(in crate::core) fn update_budget(&mut self, id: &AppId) {
+        // A restart already takes the app down to its minimum.
+        let minimum = self.current(id).and_then(|app| {
+            let minimum = app.upgrade_strategy.healthy_min(app.instances);
+            if minimum >= app.instances || (minimum > 0 && self.is_restarting(id)) {
+                return None;
+            }
+            let is_unready = |instance: &&Instance| {
+                minimum > 0
+                    && instance.goal == Goal::Run
+                    && !instance.is_ready()
+                    && instance
+                        .task
+                        .as_ref()
+                        .is_some_and(|task| task.state != TaskState::TaskUnreachable)
+            };
+            Some(minimum + u32::try_from(self.fleet(id).filter(is_unready).count()).ok()?)
+        });
+        self.demands.set_budget(id.as_str(), minimum);
+    }
+
+    /// A warning when no agent could run an instance even if it were empty.
+    pub(in crate::core) fn size_warning(&self, app: &App) -> Option<Warning> {
+        let role = self.role_of(app);
+        let has_volumes = self.fleet(&app.id).any(|instance| instance.home.is_some());
+        let disk = if has_volumes {
+            Resources::EMPTY
+        } else {
+            volume_disk(app)
+        };
+        let needs = app.scalars().plus(&disk);
+        let fits = self.plan.agents.values().any(|agent| {
+            let open = agent
+                .resources
+                .filter(|_, lot| lot.is_open_to(&role) && lot.volume().is_none());
+            open.disk() >= needs.disk()
+                && place::fits(app, &open, &Place::of(agent), &Peers::default()).is_ok()
+        });
+        (!fits && !self.plan.agents.is_empty() && app.instances > 0).then(|| Warning { path: app.id.to_string(), message: format!("fits no agent, not even an empty one; each instance needs {needs}, its ports and its constraints; request less or add an agent") })
+    }
+
+    /// Why the master cannot start the app's next instance.
+    pub fn wait_reason(&self, id: &str) -> Option<&WaitReason> {
+        self.plan
+            .reasons
+            .iter()
+            .find(|reason| app_of(&reason.key) == id)
+    }
+}
+
+/// The policy of an instance's tasks. Only the first task of a pod counts against the demand.
+pub(in crate::core) fn policy(instance: &Instance, is_first: bool) -> TaskPolicy {
+    TaskPolicy {
+        priority: priority(&instance.app),
+        run_time: RunTime::Unlimited,
+        demand: is_first.then(|| key(instance)),
+        budget: Some(instance.app.id.to_string()),
+    }
+}
+
+/// The app that a demand key belongs to.
+pub(in crate::core) fn app_of(key: &str) -> &str {
+    key.split_once(' ').map_or(key, |(app, _)| app)
+}
+
+/// An instance with persistent volumes is tied to an agent, so it has an entry of its own.
+fn key(instance: &Instance) -> String {
+    if instance.app.is_resident() {
+        format!("{} {}", instance.app.id, instance.id)
+    } else {
+        instance.app.id.to_string()
+    }
+}
+
+fn priority(app: &App) -> i32 {
+    app.labels
+        .get(PRIORITY)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(PRIORITY_SERVICE)
+}
+
+fn shape(app: &App) -> Shape {
+    let required = ports::required(app);
+    let any_ports = u32::try_from(ports::count(app) - required.count()).unwrap_or(u32::MAX);
+    let mut shape = Shape::new(app.scalars().with_ranges(Name::PORTS, required));
+    shape.any_ports = any_ports;
+    shape.reserved = app.accepted_resource_roles.as_ref().and_then(|roles| {
+        let accepts = |reserved: bool| roles.iter().any(|role| (role != "*") == reserved);
+        (accepts(true) != accepts(false)).then(|| accepts(true))
+    });
+    shape
+}
+
+/// The disk that the persistent volumes of a new instance take.
+fn volume_disk(app: &App) -> Resources {
+    Resources::EMPTY.with_scalar(
+        Name::DISK,
+        Fixed::units(app.kept_volumes().map(|(_, size)| size).sum()),
+    )
+}
