@@ -10,7 +10,7 @@ use prost::Message as _;
 const PATIENCE: Duration = Duration::from_secs(60);
 const KEY: &str = "leader";
 
-async fn master(folder: &std::path::Path, port: u16) -> allotment_master::Running {
+pub(crate) async fn master(folder: &std::path::Path, port: u16) -> allotment_master::Running {
     let config = allotment_master::Config {
         listen: ([127, 0, 0, 1], port).into(),
         data_dir: folder.to_owned(),
@@ -19,7 +19,7 @@ async fn master(folder: &std::path::Path, port: u16) -> allotment_master::Runnin
     allotment_master::start(config).await.unwrap()
 }
 
-fn store(master: &allotment_master::Running) -> Store {
+pub(crate) fn store(master: &allotment_master::Running) -> Store {
     Store::new(&[master.url().to_owned()], "tested").unwrap()
 }
 

@@ -3,9 +3,11 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod compat;
+mod compat_0a7d05c;
 mod driver;
 mod election;
 mod fake_master;
+mod fence;
 mod harness;
 mod master;
 mod outside;

@@ -1,0 +1,6 @@
+//! Integration tests of the client. One binary, so that they link once.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod cluster;
+mod guard;
