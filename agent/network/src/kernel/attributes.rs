@@ -1,4 +1,4 @@
-//! What netlink messages are made of: numbered values, some of which are lists of such again.
+//! What netfilter's netlink messages are made of: numbered values, some of which are lists of such again.
 
 use super::numbers::LIST_ELEM;
 

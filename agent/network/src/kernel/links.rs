@@ -4,15 +4,25 @@
 //! bridge above it, only a route to that one container; so answers always pass the machine, where
 //! published ports are turned back, and containers see each other's real addresses.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::time::Duration;
 
+use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use netlink_packet_route::link::{
+    InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
+};
+use netlink_packet_route::neighbour::{
+    NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
+};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
+};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Route};
 use nix::errno::Errno;
 
-use super::attributes::{Attributes, find};
-use super::netlink::{CREATE, EXCLUSIVE, Message, Socket};
-use super::rtnetlink::{self as rt, LINK_HEADER, ROUTE_HEADER};
+use super::netlink::{CREATE, EXCLUSIVE, Message, REPLACE, Socket};
+use super::rtnetlink::{link_attributes, request, routes};
 use crate::subnet::Subnet;
 
 /// What a container calls its link.
@@ -70,42 +80,55 @@ const TRIES: u32 = 200;
 const PAUSE: Duration = Duration::from_millis(1);
 
 fn state_of(link: &str) -> Message {
-    rt::message(rt::RTM_GETLINK, 0, rt::link(0, &named(link)))
+    request(&Route::GetLink(named(link)), 0)
 }
 
 fn is_up(answers: &[Vec<u8>]) -> bool {
-    const UP: u8 = 6;
-    let attributes = answers.first().and_then(|link| link.get(LINK_HEADER..));
-    attributes.and_then(|all| find(all, rt::IFLA_OPERSTATE)) == Some(&[UP])
+    let mut attributes = answers.iter().flat_map(|link| link_attributes(link));
+    attributes.any(|attribute| attribute == LinkAttribute::OperState(State::Up))
 }
 
 /// The container's end is up at once; the other one can only follow.
 fn pair(link: &Link, mtu: u32, machine: BorrowedFd<'_>) -> Message {
-    let end = |name| named(name).bytes(rt::IFLA_MTU, &mtu.to_ne_bytes());
-    let peer = end(&link.name)
-        .bytes(rt::IFLA_ADDRESS, &hardware(link.gateway))
-        .bytes(rt::IFLA_NET_NS_FD, &machine.as_raw_fd().to_ne_bytes());
-    let data = Attributes::default().bytes(rt::VETH_INFO_PEER, &rt::link(0, &peer));
-    let near = end(INSIDE).bytes(rt::IFLA_ADDRESS, &hardware(link.address));
-    new_link(near, &of_kind("veth").nest(rt::IFLA_INFO_DATA, &data))
+    let end = |name, address| {
+        let mut end = named(name);
+        let own = [
+            LinkAttribute::Mtu(mtu),
+            LinkAttribute::Address(hardware(address)),
+        ];
+        end.attributes.extend(own);
+        end
+    };
+    let mut peer = end(&link.name, link.gateway);
+    peer.attributes
+        .push(LinkAttribute::NetNsFd(machine.as_raw_fd()));
+    let data = LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)));
+    new_link(
+        end(INSIDE, link.address),
+        vec![LinkInfo::Kind(InfoKind::Veth), data],
+    )
 }
 
-fn named(name: &str) -> Attributes {
-    Attributes::default().text(rt::IFLA_IFNAME, name)
+fn named(name: &str) -> LinkMessage {
+    let mut link = LinkMessage::default();
+    link.attributes.push(LinkAttribute::IfName(name.to_owned()));
+    link
 }
 
-fn of_kind(kind: &str) -> Attributes {
-    Attributes::default().text(rt::IFLA_INFO_KIND, kind)
+fn up(mut link: LinkMessage) -> LinkMessage {
+    link.header.flags = LinkFlags::Up;
+    link.header.change_mask = LinkFlags::Up;
+    link
 }
 
 /// Makes a link that is up.
-fn new_link(link: Attributes, kind: &Attributes) -> Message {
-    let link = rt::link(rt::IFF_UP, &link.nest(rt::IFLA_LINKINFO, kind));
-    rt::message(rt::RTM_NEWLINK, CREATE | EXCLUSIVE, link)
+fn new_link(mut link: LinkMessage, kind: Vec<LinkInfo>) -> Message {
+    link.attributes.push(LinkAttribute::LinkInfo(kind));
+    request(&Route::NewLink(up(link)), CREATE | EXCLUSIVE)
 }
 
 fn set_up(link: &str) -> Message {
-    rt::message(rt::RTM_SETLINK, 0, rt::link(rt::IFF_UP, &named(link)))
+    request(&Route::SetLink(up(named(link))), 0)
 }
 
 /// An address of the link layer that follows from the other, so that nobody has to ask for it.
@@ -118,18 +141,28 @@ fn hardware(address: Ipv4Addr) -> Vec<u8> {
 }
 
 fn neighbour(address: Ipv4Addr, link: u32) -> Message {
-    let neighbour = Attributes::default()
-        .bytes(rt::NDA_DST, &address.octets())
-        .bytes(rt::NDA_LLADDR, &hardware(address));
-    rt::neighbour(link, &neighbour)
+    let mut message = NeighbourMessage::default();
+    message.header.family = AddressFamily::Inet;
+    message.header.ifindex = link;
+    message.header.state = NeighbourState::Permanent;
+    message.attributes = vec![
+        NeighbourAttribute::Destination(NeighbourAddress::Inet(address)),
+        NeighbourAttribute::LinkLayerAddress(hardware(address)),
+    ];
+    request(&Route::NewNeighbour(message), CREATE | REPLACE)
 }
 
 /// Gives a link an address, and a route to `other` or to all of its range.
 fn address(own: Ipv4Addr, other: Ipv4Addr, length: u8, link: u32) -> Message {
-    let address = Attributes::default()
-        .bytes(rt::IFA_LOCAL, &own.octets())
-        .bytes(rt::IFA_ADDRESS, &other.octets());
-    rt::address(link, length, &address)
+    let mut message = AddressMessage::default();
+    message.header.family = AddressFamily::Inet;
+    message.header.prefix_len = length;
+    message.header.index = link;
+    message.attributes = vec![
+        AddressAttribute::Local(IpAddr::V4(own)),
+        AddressAttribute::Address(IpAddr::V4(other)),
+    ];
+    request(&Route::NewAddress(message), CREATE | REPLACE)
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -140,16 +173,25 @@ enum Via {
 
 /// A route to one address or to all others, with the address that this side then speaks as.
 fn route(to: Option<Ipv4Addr>, via: Via, own: Ipv4Addr) -> Message {
-    let route = Attributes::default().bytes(rt::RTA_PREFSRC, &own.octets());
-    let (length, route) = match to {
-        Some(to) => (32, route.bytes(rt::RTA_DST, &to.octets())),
-        None => (0, route),
+    let inet = RouteAddress::Inet;
+    let (scope, next) = match via {
+        Via::Link(link) => (RouteScope::Link, RouteAttribute::Oif(link)),
+        Via::Gateway(gateway) => (RouteScope::Universe, RouteAttribute::Gateway(inet(gateway))),
     };
-    let (scope, kind, next) = match via {
-        Via::Link(link) => (rt::RT_SCOPE_LINK, rt::RTA_OIF, link.to_ne_bytes()),
-        Via::Gateway(gateway) => (rt::RT_SCOPE_UNIVERSE, rt::RTA_GATEWAY, gateway.octets()),
+    let mut message = RouteMessage::default();
+    message.header = RouteHeader {
+        address_family: AddressFamily::Inet,
+        destination_prefix_length: if to.is_some() { 32 } else { 0 },
+        table: RouteHeader::RT_TABLE_MAIN,
+        protocol: RouteProtocol::Static,
+        scope,
+        kind: RouteType::Unicast,
+        ..RouteHeader::default()
     };
-    rt::route(length, scope, &route.bytes(kind, &next))
+    message.attributes = vec![RouteAttribute::PrefSource(inet(own)), next];
+    let destination = to.map(inet).map(RouteAttribute::Destination);
+    message.attributes.extend(destination);
+    request(&Route::NewRoute(message), CREATE | REPLACE)
 }
 
 /// Loopback, which every new namespace has, switched off.
@@ -160,7 +202,10 @@ pub(super) fn loopback_up() -> Message {
 /// The agent's own link: a bridge without ports, which holds the gateway's address and shows
 /// others that the range is taken.
 pub(super) fn hold(socket: &mut Socket, name: &str, subnet: Subnet) -> Result<(), Errno> {
-    match socket.request(&[new_link(named(name), &of_kind("bridge"))]) {
+    match socket.request(&[new_link(
+        named(name),
+        vec![LinkInfo::Kind(InfoKind::Bridge)],
+    )]) {
         Ok(()) | Err(Errno::EEXIST) => {}
         refused => return refused,
     }
@@ -171,25 +216,31 @@ pub(super) fn hold(socket: &mut Socket, name: &str, subnet: Subnet) -> Result<()
 
 /// The names of all links.
 pub(super) fn names(socket: &mut Socket) -> Result<Vec<String>, Errno> {
-    let any = rt::link(0, &Attributes::default());
-    let links = socket.list_all(rt::message(rt::RTM_GETLINK, 0, any))?;
+    let links = socket.list_all(request(&Route::GetLink(LinkMessage::default()), 0))?;
     let name = |link: &Vec<u8>| {
-        let name = find(link.get(LINK_HEADER..)?, rt::IFLA_IFNAME)?;
-        let name = name.strip_suffix(&[0]).unwrap_or(name);
-        String::from_utf8(name.to_vec()).ok()
+        link_attributes(link).find_map(|attribute| match attribute {
+            LinkAttribute::IfName(name) => Some(name),
+            _ => None,
+        })
     };
     Ok(links.iter().filter_map(name).collect())
 }
 
 /// Everything that the machine routes, in any table: networks, and its own addresses.
 pub(super) fn routed(socket: &mut Socket) -> Result<Vec<Subnet>, Errno> {
-    let routes = socket.list_all(rt::routes())?;
-    let subnet = |route: &Vec<u8>| {
-        let to = find(route.get(ROUTE_HEADER..)?, rt::RTA_DST)?;
-        let to = Ipv4Addr::from(*to.first_chunk::<4>()?);
-        Some(Subnet::around(to, *route.get(1)?))
+    let subnet = |route: &RouteMessage| {
+        let length = route.header.destination_prefix_length;
+        route
+            .attributes
+            .iter()
+            .find_map(|attribute| match attribute {
+                RouteAttribute::Destination(RouteAddress::Inet(to)) => {
+                    Some(Subnet::around(*to, length))
+                }
+                _ => None,
+            })
     };
-    Ok(routes.iter().filter_map(subnet).collect())
+    Ok(routes(socket)?.iter().filter_map(subnet).collect())
 }
 
 /// Removes links, and with them their other ends, addresses and routes. What is gone is no error.
@@ -198,16 +249,19 @@ pub(super) fn routed(socket: &mut Socket) -> Result<Vec<Subnet>, Errno> {
 /// wait together.
 pub(super) fn remove(socket: &mut Socket, names: &[String]) -> Result<(), Errno> {
     const DOOMED: u32 = 0xa110_7000;
-    let doomed = |link: Attributes| rt::link(0, &link.bytes(rt::IFLA_GROUP, &DOOMED.to_ne_bytes()));
-    let into_group = |name: &String| rt::message(rt::RTM_SETLINK, 0, doomed(named(name)));
+    let doomed = |mut link: LinkMessage| {
+        link.attributes.push(LinkAttribute::Group(DOOMED));
+        link
+    };
+    let into_group = |name: &String| request(&Route::SetLink(doomed(named(name))), 0);
     // More answers at once than these would not fit into the socket.
     const AT_ONCE: usize = 64;
     for some in names.chunks(AT_ONCE) {
         let messages: Vec<Message> = some.iter().map(into_group).collect();
         gone_is_fine(socket.request(&messages))?;
     }
-    let group = doomed(Attributes::default());
-    gone_is_fine(socket.request(&[rt::message(rt::RTM_DELLINK, 0, group)]))
+    let group = doomed(LinkMessage::default());
+    gone_is_fine(socket.request(&[request(&Route::DelLink(group), 0)]))
 }
 
 fn gone_is_fine(removed: Result<(), Errno>) -> Result<(), Errno> {

@@ -5,6 +5,14 @@
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use netlink_packet_core::{
+    Emitable, ErrorBuffer, NLM_F_DUMP as DUMP, NLMSG_DONE as DONE, NLMSG_ERROR as ERROR,
+    NetlinkBuffer, NetlinkHeader,
+};
+pub(super) use netlink_packet_core::{
+    NLM_F_ACK as ACK, NLM_F_CREATE as CREATE, NLM_F_EXCL as EXCLUSIVE, NLM_F_REPLACE as REPLACE,
+    NLM_F_REQUEST as REQUEST,
+};
 use nix::errno::Errno;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, setsockopt, socket,
@@ -12,17 +20,6 @@ use nix::sys::socket::{
 };
 
 const HEADER: usize = 16;
-
-// Flags of `struct nlmsghdr` (linux/netlink.h).
-pub(super) const REQUEST: u16 = 1;
-pub(super) const ACK: u16 = 4;
-const DUMP: u16 = 0x300;
-pub(super) const REPLACE: u16 = 0x100;
-pub(super) const EXCLUSIVE: u16 = 0x200;
-pub(super) const CREATE: u16 = 0x400;
-
-const ERROR: u16 = 2;
-const DONE: u16 = 3;
 
 /// One message, without its header.
 #[derive(Debug, Clone)]
@@ -34,12 +31,14 @@ pub(super) struct Message {
 
 impl Message {
     fn write(&self, sequence: u32, to: &mut Vec<u8>) {
-        let length = u32::try_from(HEADER + self.payload.len()).unwrap_or(u32::MAX);
-        to.extend(length.to_ne_bytes());
-        to.extend(self.kind.to_ne_bytes());
-        to.extend(self.flags.to_ne_bytes());
-        to.extend(sequence.to_ne_bytes());
-        to.extend(0_u32.to_ne_bytes());
+        let mut header = NetlinkHeader::default();
+        header.length = u32::try_from(HEADER + self.payload.len()).unwrap_or(u32::MAX);
+        header.message_type = self.kind;
+        header.flags = self.flags;
+        header.sequence_number = sequence;
+        let mut bytes = [0; HEADER];
+        header.emit(&mut bytes);
+        to.extend(bytes);
         to.extend(&self.payload);
         to.resize(to.len().next_multiple_of(4), 0);
     }
@@ -183,12 +182,13 @@ struct Part {
 /// The messages in what one call has received.
 fn parts(mut bytes: &[u8]) -> Vec<Part> {
     let mut parts = Vec::new();
-    while let Some((header, _)) = bytes.split_first_chunk::<HEADER>() {
-        let number = |at: usize| u32::from_ne_bytes([0, 1, 2, 3].map(|i| header[at + i]));
-        let length = (number(0) as usize).clamp(HEADER, bytes.len());
+    while bytes.len() >= HEADER {
+        // Not `new_checked`, which would drop a refusal that is cut off.
+        let header = NetlinkBuffer::new(bytes);
+        let length = (header.length() as usize).clamp(HEADER, bytes.len());
         parts.push(Part {
-            kind: u16::from_ne_bytes([header[4], header[5]]),
-            sequence: number(8),
+            kind: header.message_type(),
+            sequence: header.sequence_number(),
             body: bytes[HEADER..length].to_vec(),
         });
         let next = length.next_multiple_of(4);
@@ -199,8 +199,6 @@ fn parts(mut bytes: &[u8]) -> Vec<Part> {
 
 /// What an answer says; nothing when the request was performed.
 fn errno(body: &[u8]) -> Option<Errno> {
-    let code = body
-        .first_chunk()
-        .map_or(0, |code| i32::from_ne_bytes(*code));
-    (code != 0).then(|| Errno::from_raw(code.saturating_neg()))
+    let code = ErrorBuffer::new_checked(body).ok()?.code()?;
+    Some(Errno::from_raw(code.get().saturating_neg()))
 }

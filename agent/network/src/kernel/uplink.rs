@@ -2,11 +2,13 @@
 //!
 //! With a larger one, connections hang on networks that drop ICMP "fragmentation needed".
 
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::link::{LinkAttribute, LinkMessage};
+use netlink_packet_route::route::{RouteAttribute, RouteMetric, RouteType};
 use nix::errno::Errno;
 
-use super::attributes::find;
 use super::netlink::Socket;
-use super::rtnetlink::{self as rt, LINK_HEADER, ROUTE_HEADER};
+use super::rtnetlink::{link_attributes, request, routes};
 
 /// For a host without a default route.
 const ETHERNET: u32 = 1500;
@@ -16,37 +18,41 @@ const MAX: u32 = 65_535;
 /// The smallest MTU among the default routes of all tables, where VPNs keep theirs.
 pub(super) fn mtu(socket: &mut Socket) -> Result<u32, Errno> {
     let mut all = Vec::new();
-    for route in socket.list_all(rt::routes())? {
+    for route in routes(socket)? {
         // OpenVPN overrides the default route with two of length 1.
-        let is_default = matches!(route[..], [_, 0 | 1, _, _, _, _, _, rt::RTN_UNICAST, ..]);
-        let Some(route) = route.get(ROUTE_HEADER..).filter(|_| is_default) else {
+        if route.header.destination_prefix_length > 1 || route.header.kind != RouteType::Unicast {
             continue;
-        };
-        let metrics = find(route, rt::RTA_METRICS);
-        all.extend(metrics.and_then(|metrics| number(find(metrics, rt::RTAX_MTU)?)));
-        for index in links_of(route) {
-            // The link may be gone by now.
-            let links = socket.exchange(&[rt::link_at(index)]).unwrap_or_default();
-            let mtu = |link: &Vec<u8>| number(find(link.get(LINK_HEADER..)?, rt::IFLA_MTU)?);
-            all.extend(links.iter().filter_map(mtu));
+        }
+        for attribute in route.attributes {
+            match attribute {
+                RouteAttribute::Metrics(metrics) => {
+                    all.extend(metrics.into_iter().filter_map(|metric| match metric {
+                        RouteMetric::Mtu(mtu) => Some(mtu),
+                        _ => None,
+                    }));
+                }
+                RouteAttribute::Oif(index) => all.extend(mtu_of(socket, index)),
+                RouteAttribute::MultiPath(hops) => {
+                    all.extend(
+                        hops.iter()
+                            .filter_map(|hop| mtu_of(socket, hop.interface_index)),
+                    );
+                }
+                _ => {}
+            }
         }
     }
     Ok(all.into_iter().min().map_or(ETHERNET, |mtu| mtu.min(MAX)))
 }
 
-/// The indexes of the links that a route leaves by.
-fn links_of(route: &[u8]) -> Vec<u32> {
-    let mut links = Vec::from_iter(find(route, rt::RTA_OIF).and_then(number));
-    // Each `struct rtnexthop` has its length first, and the link's index at byte 4.
-    let mut hops = find(route, rt::RTA_MULTIPATH).unwrap_or_default();
-    while let Some(hop) = hops.first_chunk::<8>() {
-        links.extend(number(&hop[4..]));
-        let length = usize::from(u16::from_ne_bytes([hop[0], hop[1]])).max(8);
-        hops = hops.get(length..).unwrap_or_default();
-    }
-    links
-}
-
-fn number(bytes: &[u8]) -> Option<u32> {
-    bytes.first_chunk().copied().map(u32::from_ne_bytes)
+/// The MTU of a link, which may be gone by now.
+fn mtu_of(socket: &mut Socket, index: u32) -> Option<u32> {
+    let mut link = LinkMessage::default();
+    link.header.index = index;
+    let question = request(&RouteNetlinkMessage::GetLink(link), 0);
+    let answers = socket.exchange(&[question]).ok()?;
+    link_attributes(answers.first()?).find_map(|attribute| match attribute {
+        LinkAttribute::Mtu(mtu) => Some(mtu),
+        _ => None,
+    })
 }
