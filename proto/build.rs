@@ -82,6 +82,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".allot.v1.AgentMessage.message.host")
         .boxed(".mesos.v1.Resource.disk")
         .boxed(".mesos.v1.Resource.reservation")
+        .boxed(".mesos.v1.ContainerInfo.startup")
         .boxed(".mesos.v1.TaskInfo.executor")
         .boxed(".mesos.v1.TaskInfo.container")
         .boxed(".mesos.v1.TaskInfo.health_check")

@@ -4,6 +4,7 @@
 //! - [`allot`]: the gRPC services between Allotment's processes.
 //! - [`json`]: Mesos messages as JSON, the way Mesos writes and reads it; [`recordio`]: streams.
 //! - [`session`]: the metadata of an agent's session.
+//! - [`features`]: the task options that an offer's agent and master support.
 //! - [`usage`]: limits and arithmetic of usage reports.
 //! - [`convert`]: checked conversions between wire resources and [`allotment_types`].
 //!
@@ -40,6 +41,7 @@ mod generated {
 }
 
 pub mod convert;
+pub mod features;
 mod host_user;
 pub mod json;
 pub mod policy;

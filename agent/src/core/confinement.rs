@@ -5,6 +5,7 @@
 //! out. Whether the agent's isolators can give it is seen where the container is made.
 
 use allotment_images::run_options::{VOLUMES_MAX, absolute};
+use allotment_proto::allot::Startup;
 use allotment_proto::mesos;
 use allotment_proto::mesos::linux_info::IpcMode;
 use prost::Message;
@@ -17,7 +18,7 @@ use crate::isolation::Isolator;
 const SECRET_LEN_MAX: usize = 1024 * 1024;
 
 /// What one task asks of its container. Travels to the launcher as it is.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub struct Confinement {
     /// Thousandths of a core that it must not exceed; [`Self::UNLIMITED`] lifts a general ceiling.
     #[prost(uint64, optional, tag = "1")]
@@ -43,6 +44,9 @@ pub struct Confinement {
     /// Its standard error is the same stream as its standard output.
     #[prost(bool, tag = "21")]
     pub stderr_to_stdout: bool,
+    /// What its process does before it executes the program.
+    #[prost(message, optional, boxed, tag = "22")]
+    pub startup: Option<Box<Startup>>,
     /// Folders and files at other places.
     #[prost(message, repeated, tag = "7")]
     pub volumes: Vec<Volume>,
@@ -305,6 +309,10 @@ impl Confinement {
         }
         self.stdin = container.stdin.as_deref().map(input).transpose()?;
         self.stderr_to_stdout = container.stderr_to_stdout();
+        if let Some(startup) = &container.startup {
+            super::startup::check(startup, container)?;
+            self.startup = Some(startup.clone());
+        }
         if let Some(info) = &container.tty_info {
             self.terminal = Some(terminal(info)?);
         }

@@ -50,6 +50,7 @@ pub mod random;
 pub mod recover;
 mod register;
 pub mod sandbox;
+mod startup;
 pub mod task;
 mod tasks;
 pub mod volumes;

@@ -109,6 +109,8 @@ impl Core {
             id: self.agent.as_ref().map(mesos::AgentId::from),
             domain: self.settings.domain.as_ref().map(domain_to_wire),
             certificate: None,
+            // The edge knows what its containerizer can do.
+            features: Vec::new(),
         }
     }
 }

@@ -49,6 +49,8 @@ pub struct Task {
     state: TaskState,
     pending: VecDeque<TaskStatus>,
     in_flight: Option<InFlight>,
+    /// Its TASK_RUNNING while that is held back, and until when. It is not persisted.
+    delayed: Option<Box<(Timestamp, TaskStatus)>>,
     /// Its framework is gone: nobody wants to hear of it any more.
     forgotten: bool,
     checks: Vec<Checker>,
@@ -148,6 +150,7 @@ impl Task {
             state: TaskState::TaskStaging,
             pending: VecDeque::new(),
             in_flight: None,
+            delayed: None,
             forgotten: false,
             changed: true,
             recovering: false,
@@ -409,6 +412,10 @@ impl Task {
             for checker in &mut self.checks {
                 checker.resume(now);
             }
+            // The earlier run was holding it back.
+            if matches!(self.host, Host::Alone) && self.state != TaskState::TaskRunning {
+                self.announce(now, settings, random);
+            }
         }
         let Phase::Starting { killed: None } = self.phase else {
             // It began while being stopped, and its end follows; or this is known already.
@@ -519,6 +526,9 @@ impl Task {
         }
         self.phase = Phase::Ended;
         let state = verdict.state;
+        if state == TaskState::TaskFinished {
+            self.delayed = None;
+        }
         self.push(status);
         state
     }
@@ -553,6 +563,9 @@ impl Task {
             self.changed = true;
             effects.push(Effect::Destroy(self.container.clone()));
         }
+        if !self.is_running() || self.delayed_until().is_some_and(|at| at <= now) {
+            self.push_delayed();
+        }
         if self.is_running() {
             let container = &self.container;
             let due = self.checks.iter_mut().filter_map(|checker| {
@@ -584,6 +597,7 @@ impl Task {
             .map(|flight| flight.retry_at);
         let checks = self.checks.iter().filter(|_| self.is_running());
         let checks = checks.filter_map(Checker::next_deadline);
-        phase.into_iter().chain(retry).chain(checks).min()
+        let others = retry.into_iter().chain(self.delayed_until());
+        phase.into_iter().chain(others).chain(checks).min()
     }
 }

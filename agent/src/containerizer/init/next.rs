@@ -1,6 +1,5 @@
 //! The next container of an init that serves one after another, as it arrives from the launcher.
 
-use std::ffi::CString;
 use std::io::IoSliceMut;
 use std::os::fd::{OwnedFd, RawFd};
 
@@ -11,8 +10,8 @@ use super::super::protocol::messages::{Launch, NEXT_LEN_MAX, Next};
 use super::super::sys;
 use super::super::sys::Entrance;
 
-/// Journal, lock, `/tmp` and sandbox.
-const PASSED_MAX: usize = 4;
+/// Journal, lock, a group for each of six controllers, `/tmp` and sandbox.
+const PASSED_MAX: usize = 10;
 
 /// The next container of an init, as it arrives there.
 #[derive(Debug)]
@@ -42,15 +41,14 @@ pub(super) fn wait(orders: RawFd) -> Option<Arrived> {
     let n = received.bytes;
     let mut passed = passed.into_iter();
     let (journal, lock) = (passed.next()?, passed.next()?);
-    let Next { launch, entrances } = Next::decode(buffer.get(..n)?).ok()?;
-    let entrance = |path| CString::new(path).map(Entrance::Path);
+    let Next {
+        launch,
+        n_entrances,
+    } = Next::decode(buffer.get(..n)?).ok()?;
+    let entrances = (0..n_entrances).map(|_| passed.next().map(Entrance::Open));
     Some(Arrived {
         launch,
-        entrances: entrances
-            .into_iter()
-            .map(entrance)
-            .collect::<Result<_, _>>()
-            .ok()?,
+        entrances: entrances.collect::<Option<_>>()?,
         journal,
         lock,
         trees: passed.collect(),

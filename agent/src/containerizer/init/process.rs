@@ -30,7 +30,7 @@ pub(in super::super) const TERMINAL_FD: RawFd = JOURNAL_FD + 2;
 pub(in super::super) const SHARED_PID_FD: RawFd = JOURNAL_FD + 3;
 
 /// Where an init that may serve again has the mounts that each of its containers begins with.
-pub(super) const LASTING_MOUNTS_FD: RawFd = JOURNAL_FD + 4;
+pub(in super::super) const LASTING_MOUNTS_FD: RawFd = JOURNAL_FD + 4;
 
 /// Asks an init to pass SIGTERM on to its whole tree.
 pub(in super::super) const TERMINATE: Signal = Signal::SIGTERM;

@@ -20,7 +20,7 @@ use super::super::isolators::{Mounts, UserNamespace};
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::messages;
 use super::super::protocol::messages::Launch;
-use super::super::protocol::plan::task_plan;
+use super::super::protocol::plan::{startup, task_plan};
 use super::super::protocol::report::Report;
 use super::super::sys;
 use super::super::sys::{ChildStack, Stage, Streams, TaskPlan, WindowSize};
@@ -32,6 +32,7 @@ use super::process::{
     DESTROY, LASTING_MOUNTS_FD, ORDERS_FD, Ordered, REPORT_FD, Reach, SHARED_PID_FD, TERMINAL_FD,
     append, be_born, last_report, launcher_is_gone, number_outside, watch,
 };
+use super::sealed::Sealed;
 
 /// What one init is for.
 #[derive(Debug)]
@@ -65,6 +66,8 @@ pub(in super::super) struct Init {
     pub(in super::super) orders: Option<OwnedFd>,
     /// The namespaces that each container gets anew.
     pub(in super::super) renewed: CloneFlags,
+    /// Set from its second container on, if its containers share their mounts.
+    pub(in super::super) sealed: Option<Sealed>,
     /// The number of this process as the host counts, once it is known.
     pub(in super::super) number: Option<i32>,
 }
@@ -94,6 +97,8 @@ impl Init {
         // Before the launcher's lock is let go with its other descriptors: whoever gets the lock
         // finds every init in the journal.
         let born = self.enter_journal();
+        let may_seal = (self.mounts.as_ref())
+            .is_some_and(|mounts| Sealed::is_possible(mounts, self.task.hardening()));
         let apart = self.enter_user_namespace();
         // Before its files, some of which tell of the network.
         let mounted = apart.and_then(|()| self.enter_network());
@@ -122,10 +127,13 @@ impl Init {
         // The launcher's socket, above all: it must close when the launcher dies.
         sys::close_all_but(kept);
         let isolated = born.map_err(|errno| (Stage::Journal, errno)).and(mounted);
-        self.serve(isolated.and_then(|()| self.start(stack)));
+        let begun = isolated.and_then(|()| self.start(stack));
+        serves_again &= self.serve(begun);
         while serves_again && let Some(arrived) = next::wait(ORDERS_FD) {
-            let begun = self.take(arrived);
-            self.serve(begun.and_then(|()| self.spawn(stack)));
+            let begun = self
+                .take(arrived, may_seal)
+                .and_then(|()| self.spawn(stack));
+            serves_again = self.serve(begun);
         }
         sys::exit_now(0)
     }
@@ -173,8 +181,10 @@ impl Init {
         Ok(lasting)
     }
 
-    /// Sees a container through to its end; ends itself when there was none.
-    fn serve(&self, begun: Result<(Pid, Logs), (Stage, Errno)>) {
+    /// Sees a container through to its end; ends itself when there was none. Returns whether
+    /// another one may follow.
+    fn serve(&mut self, begun: Result<(Pid, Logs), (Stage, Errno)>) -> bool {
+        self.task.close_entrances();
         match begun {
             Ok((main, mut logs)) => {
                 self.report(Report::Started);
@@ -189,10 +199,16 @@ impl Init {
                 };
                 let ended = watch(main, reach, ordered, Some(&mut logs));
                 let report = last_report(ended, Some(&mut logs));
+                let is_spoiled = self.sealed.as_ref().is_some_and(Sealed::is_spoiled);
+                if is_spoiled {
+                    // Before the report, after which the launcher may send the next container.
+                    drop(sys::adopt_fd(ORDERS_FD));
+                }
                 self.report(report);
                 if matches!(report, Report::Failed { .. }) {
                     sys::exit_now(1)
                 }
+                !is_spoiled
             }
             Err((stage, errno)) => {
                 self.report(Report::Failed {
@@ -205,7 +221,7 @@ impl Init {
     }
 
     /// Becomes the init of another container, isolated like the last.
-    fn take(&mut self, arrived: Arrived) -> Result<(), (Stage, Errno)> {
+    fn take(&mut self, arrived: Arrived, may_seal: bool) -> Result<(), (Stage, Errno)> {
         let Arrived {
             launch,
             entrances,
@@ -219,7 +235,12 @@ impl Init {
         self.container = uuid.map_err(|_| (Stage::Journal, Errno::EINVAL))?;
         self.logs = bounds(&launch);
         // The launcher has laid it out as well, and would have refused what cannot be.
-        let hardening = self.task.hardening().clone();
+        let mut hardening = self.task.hardening().clone();
+        if may_seal && self.sealed.is_none() {
+            self.sealed = Some(Sealed::new(&mut hardening)?);
+            self.renewed &= CloneFlags::CLONE_NEWIPC;
+            self.mounts = None;
+        }
         self.task = task_plan(
             &launch,
             entrances,
@@ -227,6 +248,7 @@ impl Init {
             !self.pid_namespace,
             hardening,
         )
+        .and_then(|task| Ok(task.starting_with(startup(&launch)?)))
         .map_err(|_| (Stage::Exec, Errno::EINVAL))?;
         self.enter_journal()
             .map_err(|errno| (Stage::Journal, errno))?;

@@ -336,6 +336,12 @@ impl Mounts {
         Ok(())
     }
 
+    /// Whether [`Self::put_up_own`] mounts anything.
+    pub(in super::super) fn has_own(&self) -> bool {
+        self.shape()
+            .is_none_or(|shape| shape.own_tmp || shape.shm_bytes.is_some())
+    }
+
     /// Closes what was mounted.
     pub(in super::super) fn let_go(&mut self) {
         self.tmp = None;

@@ -39,7 +39,7 @@ impl Launcher {
         }
     }
 
-    fn read_reports(&mut self) {
+    pub(super) fn read_reports(&mut self) {
         loop {
             let n = match read(&self.reports, &mut self.buffer) {
                 Ok(n) if n > 0 => n,
@@ -53,6 +53,9 @@ impl Launcher {
                     Some(id) => self.on_report(*id, report),
                     None => self.on_session_report(uuid, report),
                 }
+            }
+            if n < self.buffer.len() {
+                return;
             }
         }
     }

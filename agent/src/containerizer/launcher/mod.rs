@@ -42,7 +42,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use nix::unistd::{pipe2, setsid};
 
-use super::init::process::{DESTROY, REPORT_FD, TERMINATE};
+use super::init::process::{DESTROY, LASTING_MOUNTS_FD, REPORT_FD, TERMINATE};
 use super::isolators::Isolators;
 use super::isolators::cgroups::{Group, Short};
 use super::protocol::journal::{JOURNAL_FD, Journal};
@@ -168,6 +168,12 @@ impl Launcher {
         epoll.add(&socket, readable(TOKEN_SOCKET))?;
         epoll.add(&reports, readable(TOKEN_REPORTS))?;
         epoll.add(&children, readable(TOKEN_CHILDREN))?;
+        // An init puts descriptors on these numbers, so nothing that it inherits may have them.
+        while let Ok(null) = File::open("/dev/null")
+            && null.as_raw_fd() <= LASTING_MOUNTS_FD
+        {
+            let _ = null.into_raw_fd();
+        }
         let open_files = getrlimit(Resource::RLIMIT_NOFILE)?;
         // Each container may take a descriptor of ours.
         let _ = setrlimit(Resource::RLIMIT_NOFILE, open_files.1, open_files.1);
@@ -221,17 +227,24 @@ impl Launcher {
             // Under load the timeout never passes; every so many turns count as one.
             busy_turns = if n_ready == 0 { 0 } else { busy_turns + 1 };
             let idle = (n_ready == 0 && !more_orders) || busy_turns % 256 == 255;
+            let (mut has_reports, mut has_exits) = (false, false);
             for event in events.iter().take(n_ready) {
                 match event.data() {
                     TOKEN_SOCKET => self.receive(event.events()),
-                    TOKEN_REPORTS | TOKEN_CHILDREN => {}
+                    TOKEN_REPORTS => has_reports = true,
+                    TOKEN_CHILDREN => has_exits = true,
                     token if token & TOKEN_RECOVERED != 0 => {
                         self.on_recovered_ended(token & !TOKEN_RECOVERED);
                     }
                     id => self.on_memory_alarm(id),
                 }
             }
-            self.reap();
+            // `wait4` visits every child, so it is not called for each order.
+            if has_exits || idle {
+                self.reap();
+            } else if has_reports {
+                self.read_reports();
+            }
             if idle {
                 self.retry();
             }

@@ -3,7 +3,8 @@
 //! Forking an init, giving it namespaces and a `/proc`, and taking all that down again costs a
 //! third of a short task. An init may take the next container when its own is over and nothing
 //! is left of it: all its processes are reaped, and the init goes back to the mounts it began
-//! with and takes new ones from there, a new IPC and a new host name's namespace. It waits for
+//! with and takes new ones from there, a new IPC and a new host name's namespace (but see `init::sealed`).
+//! It waits for
 //! the order on a socket of its own, for a moment, and ends when that is closed.
 //!
 //! Only a container of the same framework and user, isolated in the same way, may follow: a task of
@@ -96,6 +97,12 @@ pub(in super::super) struct Idle {
 impl Idle {
     pub(in super::super) const fn is_empty(&self) -> bool {
         self.waiting.is_empty()
+    }
+
+    pub(in super::super) fn has(&self, kind: &Kind) -> bool {
+        self.waiting
+            .iter()
+            .any(|(_, orders, _)| orders.kind == *kind)
     }
 
     pub(in super::super) fn pids(&self) -> impl Iterator<Item = i32> {

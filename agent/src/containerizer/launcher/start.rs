@@ -10,7 +10,7 @@ use super::super::isolators::cgroups::Group;
 use super::super::isolators::{IsolationSpec, Mounts};
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::messages::{Launch, Next};
-use super::super::protocol::plan::{Program, task_plan};
+use super::super::protocol::plan::{Program, startup, task_plan};
 use super::super::sys;
 use super::super::sys::{Entrance, Fork};
 use super::Launcher;
@@ -140,16 +140,17 @@ impl Launcher {
         };
         let pid_namespace = isolation.namespaces.contains(CloneFlags::CLONE_NEWPID);
         let (shared_process, shared_pid) = shared_pid.unzip();
-        let entrances = match (group, &launch.root) {
-            // The files of groups are not where they were, under an image.
-            (Some(group), Some(_)) => group.open_entrances()?,
-            (Some(group), None) => group.entrances(),
-            (None, _) => Vec::new(),
+        let startup = startup(launch)?;
+        let follows = kind.as_ref().filter(|kind| self.idle.has(kind));
+        // The files of groups are not where they were, under an image. They may be read-only for an
+        // init that has served before, and for the second attempt at startup steps.
+        let opens = launch.root.is_some() || follows.is_some() || startup.is_some();
+        let entrances = match group {
+            Some(group) if opens => group.open_entrances()?,
+            Some(group) => group.entrances(),
+            None => Vec::new(),
         };
-        let next = match &kind {
-            Some(kind) if !self.idle.is_empty() => Some((kind, next(launch, &entrances))),
-            _ => None,
-        };
+        let opened: Vec<_> = entrances.iter().filter_map(Entrance::descriptor).collect();
         let task = task_plan(
             launch,
             entrances,
@@ -157,11 +158,17 @@ impl Launcher {
             !pid_namespace,
             isolation.hardening,
         )?
+        .starting_with(startup)
         .entering(isolation.id_mapped);
-        if let Some((kind, next)) = next
+        if let Some(kind) = follows
             && let Some(lock) = &self.lock
         {
+            let next = Next {
+                launch: launch.clone(),
+                n_entrances: opened.len() as u64,
+            };
             let mut passed = vec![JOURNAL_FD, lock.as_raw_fd()];
+            passed.extend(opened);
             passed.extend(isolation.mounts.iter().flat_map(Mounts::trees));
             if let Some((init, orders)) = self.idle.give(kind, &next, &passed) {
                 return Ok((init, Some(orders)));
@@ -184,6 +191,7 @@ impl Launcher {
             open_files: self.open_files,
             orders: theirs,
             renewed: isolation.namespaces - CloneFlags::CLONE_NEWPID,
+            sealed: None,
             number: None,
         };
         let forked = match shared_process {
@@ -198,18 +206,6 @@ impl Launcher {
                 errno.desc()
             )),
         }
-    }
-}
-
-/// An order to an init that is there already.
-fn next(launch: &Launch, entrances: &[Entrance]) -> Next {
-    let path = |entrance: &Entrance| match entrance {
-        Entrance::Path(path) => Some(path.to_bytes().to_vec()),
-        Entrance::Open(_) => None,
-    };
-    Next {
-        launch: launch.clone(),
-        entrances: entrances.iter().filter_map(path).collect(),
     }
 }
 

@@ -284,15 +284,16 @@ pub(in super::super) struct Root {
     pub(in super::super) has_accounts: bool,
 }
 
-/// The next container of an init. With its bytes come the journal, the launcher's lock and, for a
-/// container with a `/tmp` of its own, that and its sandbox.
+/// The next container of an init. With its bytes come the journal, the launcher's lock, the files
+/// through which its task moves into its groups and, for a container with
+/// a `/tmp` of its own, that and its sandbox.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct Next {
     #[prost(message, required, tag = "1")]
     pub(in super::super) launch: Launch,
-    /// The files through which its task moves into its groups.
-    #[prost(bytes = "vec", repeated, tag = "2")]
-    pub(in super::super) entrances: Vec<Vec<u8>>,
+    /// How many files of groups come.
+    #[prost(uint64, tag = "2")]
+    pub(in super::super) n_entrances: u64,
 }
 
 /// One more program in a running container.

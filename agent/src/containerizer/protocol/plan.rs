@@ -4,7 +4,7 @@ use std::ffi::CString;
 
 use nix::errno::Errno;
 
-use super::super::sys::{Credentials, Entrance, Hardening, Stage, TaskPlan, WindowSize};
+use super::super::sys::{Credentials, Entrance, Hardening, Stage, Startup, TaskPlan, WindowSize};
 use super::messages::Launch;
 use crate::core::confinement::Terminal;
 use crate::core::image::SANDBOX;
@@ -70,6 +70,18 @@ pub(in super::super) fn task_plan(
         hardening,
     )
     .reading(input(launch)?))
+}
+
+/// The steps before the container's main program. Further programs in it have none.
+pub(in super::super) fn startup(launch: &Launch) -> Result<Option<Box<Startup>>, String> {
+    let asked = launch.confinement.as_ref();
+    let startup = asked.and_then(|asked| {
+        let task = (&*launch.directory, &*launch.program, &*launch.env);
+        let steps = asked.startup.as_ref()?;
+        Some(Startup::new(steps, asked.stderr_to_stdout, task).map(Box::new))
+    });
+    let startup = startup.transpose();
+    startup.map_err(|_| "a path of its startup steps holds a NUL byte; remove it".to_owned())
 }
 
 fn credentials(launch: &Launch) -> Result<Option<Credentials>, String> {

@@ -32,6 +32,15 @@ pub(in super::super) struct Hardening {
     pub(in super::super) seccomp: Option<Rc<[Instruction]>>,
 }
 
+impl Hardening {
+    /// Whether the task can never gain `CAP_SYS_ADMIN`, which changing mounts requires.
+    pub(in super::super) fn denies_sys_admin(&self) -> bool {
+        const SYS_ADMIN: u64 = 1 << 21;
+        self.capabilities
+            .is_some_and(|own| own.bounding & SYS_ADMIN == 0)
+    }
+}
+
 /// Capabilities of a task, one bit each by Linux' numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) struct Capabilities {
@@ -76,7 +85,7 @@ pub(super) fn prctl(option: libc::c_int, a: c_ulong, b: c_ulong) -> Result<(), E
 
 /// Makes `/sys` and everything below it read-only in this mount namespace.
 #[expect(unsafe_code, reason = "mount_setattr has no safe wrapper")]
-pub(super) fn make_sys_read_only() -> Result<(), Errno> {
+pub(in super::super) fn make_sys_read_only() -> Result<(), Errno> {
     static ATTR: MountAttr = MountAttr::new(Refuses::Writes);
     // SAFETY: the path and the attributes are constants; the size is the true one.
     Errno::result(unsafe {

@@ -1,7 +1,7 @@
 //! The few system calls that safe wrappers do not offer; all `unsafe` code of the agent is here,
 //! in `spawn`, which starts a task, `harden`, which takes powers from it, `mounts` and `pidfd`.
 //! `terminal`: pseudo terminals. `fs_user`: file access as another user. `image_path`: an
-//! image opened as its user.
+//! image opened as its user. `startup`: redirections and other steps before a task's program.
 //!
 //! What makes the blocks sound is said beside each. Two facts hold for all of them: the launcher
 //! and every container init have exactly one thread, so no lock can be held by somebody else at
@@ -24,15 +24,18 @@ mod image_path;
 mod mounts;
 mod pidfd;
 mod spawn;
+mod startup;
 mod terminal;
 
 pub(super) use fs_user::with_file_owner;
 pub(crate) use fs_user::with_fs_user;
 pub(super) use harden::{Capabilities, Hardening, Instruction, RlimitKind, try_filter};
+pub(super) use harden::{install_filter, make_sys_read_only};
 pub(super) use image_path::open_image;
 pub(super) use mounts::{Refuses, attach, clone_tree, map_ids, restrict, restrict_path};
 pub(super) use pidfd::{began_by, pidfd_getfd, pidfd_kill, pidfd_open, since_boot};
 pub(super) use spawn::{ChildStack, Credentials, Entrance, Stage, Streams, TaskPlan, spawn_task};
+pub(super) use startup::Startup;
 pub(crate) use terminal::WindowSize;
 pub(super) use terminal::{is_terminal, open_terminal, program_side, resize_terminal};
 
@@ -52,8 +55,8 @@ pub(super) fn adopt_fd(fd: RawFd) -> Result<OwnedFd, Errno> {
 /// Borrows a descriptor that the caller knows to be open for as long as the process lives.
 #[expect(unsafe_code, reason = "report pipe and journal have fixed numbers")]
 pub(super) fn borrow_fd(fd: RawFd) -> BorrowedFd<'static> {
-    // SAFETY: only called with the numbers that the launcher parked the report pipe and the
-    // journal on, which are never closed.
+    // SAFETY: only called with the standard streams and the numbers that the launcher parked the
+    // report pipe and the journal on, which are never closed.
     unsafe { BorrowedFd::borrow_raw(fd) }
 }
 
@@ -86,8 +89,8 @@ pub(super) fn dup_above(fd: BorrowedFd<'_>, least: RawFd) -> Result<OwnedFd, Err
 /// Closes every descriptor from `first` up.
 #[expect(unsafe_code, reason = "close_range has no safe wrapper")]
 pub(super) fn close_from(first: RawFd) {
-    // SAFETY: only forks of the launcher call this, at once; they never return to code that owns
-    // the descriptors, and they end with `_exit`, so nothing is closed twice.
+    // SAFETY: only forks of the launcher and of inits call this; they never return to code that
+    // owns the descriptors, and they end with `_exit` or exec, so nothing is closed twice.
     unsafe { libc::syscall(libc::SYS_close_range, first, c_int::MAX, 0) };
 }
 

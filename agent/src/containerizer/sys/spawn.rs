@@ -11,6 +11,7 @@ use nix::unistd::{Pid, chdir, fchdir};
 use super::exit_now;
 use super::harden;
 use super::harden::Hardening;
+use super::startup::{self, Memory, Startup};
 
 /// At which step the start of a task failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,6 +100,16 @@ pub(in super::super) enum Entrance {
     Open(OwnedFd),
 }
 
+impl Entrance {
+    /// Its descriptor, if it is open.
+    pub(in super::super) fn descriptor(&self) -> Option<c_int> {
+        match self {
+            Self::Path(_) => None,
+            Self::Open(fd) => Some(fd.as_raw_fd()),
+        }
+    }
+}
+
 /// What a program finds as its standard streams.
 #[derive(Debug, Clone, Copy)]
 pub(in super::super) enum Streams {
@@ -133,14 +144,16 @@ pub(in super::super) struct TaskPlan {
     user_namespace: Option<OwnedFd>,
     /// No link is followed on the way to `directory`.
     refuses_links: bool,
+    startup: Option<Box<Startup>>,
 }
 
 /// A list of C strings as the kernel wants it: pointers with a null at the end.
-fn pointers<'a>(texts: impl IntoIterator<Item = &'a CString>) -> Vec<*const c_char> {
+fn pointers<'a>(texts: impl IntoIterator<Item = &'a CString>) -> Vec<Cell<*const c_char>> {
     texts
         .into_iter()
         .map(|text| text.as_ptr())
         .chain([std::ptr::null()])
+        .map(Cell::new)
         .collect()
 }
 
@@ -171,12 +184,18 @@ impl TaskPlan {
             stdin: None,
             user_namespace: None,
             refuses_links: false,
+            startup: None,
         }
     }
 
     /// The same with a file of the sandbox as its standard input.
     pub(in super::super) fn reading(self, stdin: Option<CString>) -> Self {
         Self { stdin, ..self }
+    }
+
+    /// The same with steps before its program.
+    pub(in super::super) fn starting_with(self, startup: Option<Box<Startup>>) -> Self {
+        Self { startup, ..self }
     }
 
     /// The same with the container's user namespace.
@@ -212,11 +231,13 @@ impl TaskPlan {
 
     /// Descriptors that have to stay open until it is started.
     pub(in super::super) fn descriptors(&self) -> impl Iterator<Item = c_int> {
-        let cgroups = self.cgroups.iter().filter_map(|entrance| match entrance {
-            Entrance::Path(_) => None,
-            Entrance::Open(fd) => Some(fd.as_raw_fd()),
-        });
+        let cgroups = self.cgroups.iter().filter_map(Entrance::descriptor);
         cgroups.chain(self.user_namespace.iter().map(AsRawFd::as_raw_fd))
+    }
+
+    /// Closes the files of its cgroups, once it runs.
+    pub(in super::super) fn close_entrances(&mut self) {
+        self.cgroups = Vec::new();
     }
 
     /// The paths that are tried, in order.
@@ -241,11 +262,13 @@ impl ChildStack {
 struct Handover<'a> {
     plan: &'a TaskPlan,
     streams: Streams,
-    argv: &'a [*const c_char],
+    argv: &'a [Cell<*const c_char>],
     /// The same after `/bin/sh`, for scripts without a first line that names an interpreter.
     /// Its slot 1 is filled in with the program.
     shell_argv: &'a [Cell<*const c_char>],
-    env: &'a [*const c_char],
+    env: &'a [Cell<*const c_char>],
+    /// A child with borrowed memory sets it to ask for its own.
+    memory: Cell<Memory>,
     failure: Cell<Option<(Stage, i32)>>,
 }
 
@@ -271,8 +294,8 @@ pub(in super::super) fn spawn_task(
     let env = pointers(&plan.env);
     let shell_argv: Vec<Cell<*const c_char>> = [SHELL.as_ptr(), std::ptr::null()]
         .into_iter()
-        .chain(argv.iter().skip(1).copied())
         .map(Cell::new)
+        .chain(argv.iter().skip(1).cloned())
         .collect();
     let handover = Handover {
         plan,
@@ -280,6 +303,7 @@ pub(in super::super) fn spawn_task(
         argv: &argv,
         shell_argv: &shell_argv,
         env: &env,
+        memory: Cell::new(Memory::Borrowed),
         failure: Cell::new(None),
     };
     // SAFETY: one past the end of the allocation, rounded down for the ABI.
@@ -289,14 +313,20 @@ pub(in super::super) fn spawn_task(
     // alive and unaliased for as long as the child uses them. The child runs `child_main`, which
     // only makes async-signal-safe calls and never returns. All signals are blocked, so no
     // handler can run on the shared memory.
-    let pid = unsafe {
+    // Without CLONE_VM, the child has a copy of all this instead.
+    let clone = |flags| unsafe {
         libc::clone(
             child_main,
             top.cast(),
-            libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD,
+            flags | libc::SIGCHLD,
             (&raw const handover).cast_mut().cast(),
         )
     };
+    let mut pid = clone(libc::CLONE_VM | libc::CLONE_VFORK);
+    if handover.memory.get() == Memory::Own {
+        // The first child has exited and is reaped with the task's processes.
+        pid = clone(0);
+    }
     let pid = Errno::result(pid).map_err(|errno| (Stage::Clone, errno))?;
     match handover.failure.get() {
         None => Ok(Pid::from_raw(pid)),
@@ -469,8 +499,35 @@ fn become_task(handover: &Handover<'_>) -> Stage {
     {
         return Stage::Seccomp;
     }
-    execute(handover);
+    if let Some(startup) = &plan.startup {
+        start_up(handover, startup);
+    }
+    execute(handover, &plan.programs);
     Stage::Exec
+}
+
+/// Performs the task's own steps and executes its program. A failure is the task's exit.
+fn start_up(handover: &Handover<'_>, startup: &Startup) -> ! {
+    let Some(done) = startup.perform(handover.memory.get()) else {
+        handover.memory.set(Memory::Own);
+        exit_now(0)
+    };
+    let replace = |list: &[Cell<_>], at: usize, text: &CString| {
+        if let Some(slot) = list.get(at) {
+            slot.set(text.as_ptr());
+        }
+    };
+    if let Some((at, variable)) = done.variable {
+        replace(handover.env, *at, variable);
+    }
+    match done.local_program {
+        Some(program) => {
+            replace(handover.argv, 0, program);
+            execute(handover, std::slice::from_ref(program));
+        }
+        None => execute(handover, &handover.plan.programs),
+    }
+    done.fail_to_execute(Errno::last())
 }
 
 /// Makes the sandbox the current directory; false with `errno` set when that fails.
@@ -531,10 +588,10 @@ fn direct_outputs(handover: &Handover<'_>) -> bool {
     unsafe_code,
     reason = "execve has no safe wrapper that allocates nothing"
 )]
-fn execute(handover: &Handover<'_>) {
+fn execute(handover: &Handover<'_>, programs: &[CString]) {
     let mut telling = libc::ENOENT;
-    let alone = handover.plan.programs.len() == 1;
-    for program in &handover.plan.programs {
+    let alone = programs.len() == 1;
+    for program in programs {
         // SAFETY: as in `become_task`. An execve that finds nothing costs a new address space.
         if !alone && unsafe { libc::access(program.as_ptr(), libc::F_OK) } != 0 {
             if Errno::last_raw() == libc::EACCES {
@@ -542,28 +599,31 @@ fn execute(handover: &Handover<'_>) {
             }
             continue;
         }
-        // SAFETY: as in `become_task`.
+        // SAFETY: as in `become_task`; `Cell<T>` has the layout of `T`.
         unsafe {
             libc::execve(
                 program.as_ptr(),
-                handover.argv.as_ptr(),
-                handover.env.as_ptr(),
+                handover.argv.as_ptr().cast(),
+                handover.env.as_ptr().cast(),
             )
         };
         match Errno::last_raw() {
             libc::ENOENT | libc::ENOTDIR => {}
             // Seen but not allowed: a later directory may hold another, else this is the reason.
             libc::EACCES => telling = libc::EACCES,
+            libc::ENOEXEC if handover.plan.startup.is_some() && startup::is_binary(program) => {
+                return Errno::ENOEXEC.set();
+            }
             libc::ENOEXEC => {
                 if let Some(slot) = handover.shell_argv.get(1) {
                     slot.set(program.as_ptr());
                 }
-                // SAFETY: as above; `Cell<T>` has the layout of `T`.
+                // SAFETY: as above.
                 unsafe {
                     libc::execve(
                         SHELL.as_ptr(),
                         handover.shell_argv.as_ptr().cast(),
-                        handover.env.as_ptr(),
+                        handover.env.as_ptr().cast(),
                     )
                 };
                 return;

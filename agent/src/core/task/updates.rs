@@ -47,7 +47,30 @@ impl Task {
                 None => network(&settings.address.0),
             };
         }
-        self.push(status);
+        let startup = self
+            .info
+            .container
+            .as_ref()
+            .and_then(|c| c.startup.as_ref());
+        match startup.map_or(0, |startup| startup.running_delay_ms()) {
+            0 => self.push(status),
+            delay => {
+                let until = now + Duration::from_millis(delay.into());
+                self.delayed = Some(Box::new((until, status)));
+                self.changed = true;
+            }
+        }
+    }
+
+    pub(super) fn delayed_until(&self) -> Option<Timestamp> {
+        self.delayed.as_ref().map(|delayed| delayed.0)
+    }
+
+    /// Stops holding TASK_RUNNING back.
+    pub(super) fn push_delayed(&mut self) {
+        if let Some(delayed) = self.delayed.take() {
+            self.push(delayed.1);
+        }
     }
 
     /// The framework has the oldest update; false when that is another one.
@@ -116,6 +139,7 @@ impl Task {
     }
 
     pub(super) fn push(&mut self, status: TaskStatus) {
+        self.push_delayed();
         self.state = status.state();
         debug_assert!(
             !self

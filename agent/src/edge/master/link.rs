@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use allotment_proto::allot::agent_client::AgentClient;
 use allotment_proto::allot::agent_message::Message as Said;
+use allotment_proto::mesos::agent_info::Feature;
 use allotment_proto::{MESSAGE_LEN_MAX, allot};
 use futures_util::StreamExt;
 use tokio::sync::{mpsc, watch};
@@ -193,6 +194,7 @@ async fn run(
         }
         if let Some(Said::Register(register)) = &mut message.message {
             register.host = Some(Box::new(host.borrow().clone()));
+            register.agent.features = vec![Feature::Startup.into()];
         }
         message
     });

@@ -12,7 +12,7 @@ use super::ads::{self, Facts};
 use super::job::file_transfer;
 use super::outcome::is_inside;
 use super::sharing::{Direct, is_proxy};
-use super::{container, plugins, shell};
+use super::{chirp, container, plugins, shell, startup};
 
 /// What the executable is called in the sandbox if its own name is taken.
 pub(super) const EXECUTABLE: &str = "condor_exec.exe";
@@ -207,7 +207,11 @@ pub(super) fn build(
                 ],
                 appends: is_resumed && spec.checkpoint_exit_code.is_some(),
             };
-            shell::command(program, &setup, &mut env)
+            if startup::is_possible(offer, &program) {
+                startup::command(program, &setup, chirp::is_enabled(spec), &mut env)
+            } else {
+                shell::command(program, &setup, &mut env)
+            }
         }
     };
     let name = match &*facts.cluster.batch_name {

@@ -64,6 +64,7 @@ pub mod record;
 mod room;
 pub mod sharing;
 mod shell;
+mod startup;
 mod submit;
 mod teams;
 mod unreachable;

@@ -1,4 +1,5 @@
 //! The shell around a job without an image: it writes the ads, changes directory and redirects.
+//! It is the fallback for runs that cannot use [`super::startup`], and both must behave alike.
 //!
 //! If it cannot start the job, it leaves a file in the sandbox whose name says why. The agent lists
 //! the sandbox in its last update, so the queue learns the cause without another request.
@@ -11,7 +12,7 @@ use allotment_proto::allot::{JobSpec, SandboxSummary};
 use super::launch::{ARCHIVE, JOB_AD, MACHINE_AD, Program};
 
 /// Followed by the step that failed and an errno.
-const FAILED: &str = "_condor_failed_";
+pub(super) const FAILED: &str = "_condor_failed_";
 
 /// Makes `TMPDIR` a short link to the sandbox, whose own path is longer than the 107 bytes that the name of a
 /// Unix socket may have: Python's `multiprocessing` fails there. Where the link cannot be made safely, the
@@ -41,6 +42,14 @@ fn is_system_tool(path: &str) -> bool {
     path.starts_with("/bin/") || path.starts_with("/usr/bin/")
 }
 
+/// Whether the job gets a short link as its `TMPDIR`.
+pub(super) fn shortens_tmpdir(program: &Program, env: &BTreeMap<String, String>) -> bool {
+    // Not worth it for a tool of the system that is given nothing to run.
+    let is_bare =
+        program.arguments.is_empty() && program.stdin.is_none() && is_system_tool(&program.path);
+    program.ads.is_some() && !is_bare && env.get("TMPDIR") == env.get("_CONDOR_SCRATCH_DIR")
+}
+
 /// What the shell does besides what the [`Program`] says.
 pub(super) struct Setup<'a> {
     pub(super) has_inputs: bool,
@@ -64,15 +73,11 @@ pub(super) fn command(
             "for _condor_a in {ARCHIVE}*; do [ -f \"$_condor_a\" ] && rm -f \"$_condor_a\"; done; "
         );
     }
+    if shortens_tmpdir(&program, env) {
+        script.push_str(SHORTEN);
+        env.insert("_CONDOR_LINK".to_owned(), setup.link.to_owned());
+    }
     if let Some([job, machine]) = program.ads {
-        // Not worth a process for a tool of the system that is given nothing to run.
-        let is_bare = program.arguments.is_empty()
-            && program.stdin.is_none()
-            && is_system_tool(&program.path);
-        if !is_bare && env.get("TMPDIR") == env.get("_CONDOR_SCRATCH_DIR") {
-            script.push_str(SHORTEN);
-            env.insert("_CONDOR_LINK".to_owned(), setup.link.to_owned());
-        }
         script += &format!(
             "{{ printf %s \"$_CONDOR_ADS_MACHINE\" > {MACHINE_AD}; \
              printf %s \"$_CONDOR_ADS_JOB\" > {JOB_AD}; }} 2> /dev/null; \

@@ -17,7 +17,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use allotment_allocator::{Allocation, Grant, Recovery};
-use allotment_proto::{allot, mesos, scheduler};
+use allotment_proto::{allot, features, mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, Timestamp};
 use prost::Message;
 
@@ -369,7 +369,9 @@ pub(super) fn offer_to_wire(
         url: agent.wire_url.clone(),
         domain: agent.info.domain.clone(),
         resources: framework.write(&allocation.resources, role),
-        attributes: agent.info.attributes.clone(),
+        attributes: (agent.info.attributes.iter().cloned())
+            .chain(features::attribute(&agent.info))
+            .collect(),
         executor_ids: Vec::new(),
         unavailability: agent.maintenance.unavailability.map(unavailability_to_wire),
         allocation_info: framework.capabilities.multi_role.then(|| {

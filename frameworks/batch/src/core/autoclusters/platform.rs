@@ -1,6 +1,7 @@
 //! HTCondor's machine attributes, derived from the attributes of an agent.
 
 use allotment_classads::{Ad, Expression, Value};
+use allotment_proto::features;
 
 /// The agent's description of its host: `key=value` pairs between commas.
 const PLATFORM: &str = "allot.platform";
@@ -47,8 +48,10 @@ pub(in crate::core) fn describe(
     for (key, value) in facts.filter_map(|fact| fact.split_once('=')) {
         add_fact(ad, key, value);
     }
-    for (name, value) in attributes.into_iter().filter(|(name, _)| name != PLATFORM) {
-        set(ad, &name, value);
+    for (name, value) in attributes {
+        if name != PLATFORM && name != features::ATTRIBUTE {
+            set(ad, &name, value);
+        }
     }
 }
 

@@ -1,0 +1,61 @@
+//! An init whose containers cannot change their mounts or host name keeps both for the next one.
+//!
+//! Copying and dropping the mount namespace and compiling the seccomp filter are a large part of what
+//! isolation adds to a short task. A sealed init keeps its namespace and installs the filter in
+//! itself, from where its tasks inherit it. Each container still gets a new IPC namespace.
+
+use std::os::fd::RawFd;
+
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, open};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::stat::Mode;
+
+use super::super::isolators::Mounts;
+use super::super::sys;
+use super::super::sys::{Hardening, Stage};
+use super::process::LASTING_MOUNTS_FD;
+
+/// A sealed init never returns to its first mounts, and watches the current ones in their place.
+const MOUNTINFO_FD: RawFd = LASTING_MOUNTS_FD;
+
+/// Proof that this init is sealed.
+#[derive(Debug)]
+pub(in super::super) struct Sealed {
+    /// Its `/sys` must stay read-only.
+    guards_sys: bool,
+}
+
+impl Sealed {
+    /// Whether containers with these mounts and privileges leave nothing in their mounts.
+    pub(super) fn is_possible(mounts: &Mounts, hardening: &Hardening) -> bool {
+        hardening.denies_sys_admin() && !mounts.has_own()
+    }
+
+    /// Applies to this process what its tasks can inherit, and removes that from `hardening`.
+    pub(super) fn new(hardening: &mut Hardening) -> Result<Self, (Stage, Errno)> {
+        let guards_sys = std::mem::take(&mut hardening.sys_read_only);
+        if guards_sys {
+            // Again, for mounts that have arrived since the first task began.
+            sys::make_sys_read_only().map_err(|errno| (Stage::Sys, errno))?;
+        }
+        let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC;
+        open("/proc/self/mountinfo", flags, Mode::empty())
+            .and_then(|mountinfo| sys::park_fd(mountinfo, MOUNTINFO_FD))
+            .map_err(|errno| (Stage::Mount, errno))?;
+        if let Some(filter) = hardening.seccomp.take() {
+            sys::install_filter(&filter).map_err(|errno| (Stage::Seccomp, errno))?;
+        }
+        Ok(Self { guards_sys })
+    }
+
+    /// Whether it must not serve another container: a mount has arrived from the host, which may
+    /// be writable and below `/sys`, and its filter keeps it from changing that.
+    pub(super) fn is_spoiled(&self) -> bool {
+        let mut mountinfo = [PollFd::new(
+            sys::borrow_fd(MOUNTINFO_FD),
+            PollFlags::POLLPRI,
+        )];
+        self.guards_sys && poll(&mut mountinfo, PollTimeout::ZERO) != Ok(0)
+    }
+}

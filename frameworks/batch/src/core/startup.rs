@@ -1,0 +1,100 @@
+//! The steps of [`super::shell`] as a task option, for agents that perform them without a shell.
+
+use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
+
+use allotment_framework_sdk::api::ContainerInfo;
+use allotment_framework_sdk::{AttributeValue, Command, Offer};
+use allotment_proto::allot::Startup;
+use allotment_proto::allot::startup::{File, Link, Output};
+use allotment_proto::features;
+use allotment_proto::mesos::container_info::Type;
+
+use super::launch::{ARCHIVE, JOB_AD, MACHINE_AD, Program};
+use super::shell::{FAILED, Setup, shortens_tmpdir};
+
+/// How long the agent holds TASK_RUNNING back. A job that is done by then costs one update instead
+/// of two, and its slot does not wait for the first one's acknowledgement.
+const RUNNING_DELAY_MS: u32 = 25;
+
+/// Whether the agent of `offer` can start `program` exactly as the shell would.
+pub(super) fn is_possible(offer: &Offer, program: &Program) -> bool {
+    let is_offered = offer.attributes.iter().any(|attribute| {
+        matches!(&attribute.value, AttributeValue::Text(text)
+            if &*attribute.name == features::ATTRIBUTE
+                && text.split(' ').any(|word| word == features::STARTUP))
+    });
+    // The shell's `cd` resolves `..` before symbolic links, and the kernel after them.
+    let is_plain =
+        |path: &Path| path.is_absolute() && path.components().all(|c| c != Component::ParentDir);
+    is_offered && program.folder.iter().all(|path| is_plain(path.as_ref()))
+}
+
+/// The command of a job without an image. `is_awaited`: others must learn of its start at once.
+pub(super) fn command(
+    program: Program,
+    setup: &Setup<'_>,
+    is_awaited: bool,
+    env: &mut BTreeMap<String, String>,
+) -> Command {
+    let tmpdir_link = shortens_tmpdir(&program, env).then(|| Link {
+        path: setup.link.to_owned(),
+        // As in the shell, one run in 256.
+        prune: setup.link.ends_with("00").then_some(true),
+    });
+    let [stdout, stderr] = setup.outputs.map(|path| {
+        path.map(|path| Output {
+            path: path.to_owned(),
+            keep: setup.appends.then_some(true),
+        })
+    });
+    let ads = program.ads.into_iter();
+    let ads = ads.flat_map(|[job, machine]| [(MACHINE_AD, machine), (JOB_AD, job)]);
+    let files = ads.map(|(name, ad)| File {
+        name: name.to_owned(),
+        content: ad.into(),
+    });
+    let directory = program.folder.as_ref().map(|path| {
+        let path: PathBuf = Path::new(path).components().collect();
+        path.to_string_lossy().into_owned()
+    });
+    let mut startup = Startup {
+        directory,
+        stdin: program.stdin,
+        stdout,
+        stderr,
+        remove_prefix: setup.has_inputs.then(|| ARCHIVE.to_owned()),
+        tmpdir_link,
+        files: files.collect(),
+        ..Default::default()
+    };
+    let is_local = match program.folder {
+        Some(_) => !program.path.contains('/'),
+        None => program.path.starts_with("./"),
+    };
+    let command = Command::Exec {
+        program: program.path,
+        arguments: program.arguments,
+    };
+    if startup == Startup::default() && !program.merges_stderr {
+        return command;
+    }
+    startup.local_program = is_local.then_some(true);
+    startup.failure_prefix = Some(FAILED.to_owned());
+    startup.running_delay_ms = (!is_awaited).then_some(RUNNING_DELAY_MS);
+    let pwd = startup.directory.as_deref().unwrap_or("${MESOS_SANDBOX}");
+    env.insert("PWD".to_owned(), pwd.to_owned());
+    if let Some(folder) = program.folder {
+        env.insert("_CONDOR_JOB_IWD".to_owned(), folder);
+        env.remove("OLDPWD");
+    }
+    Command::InContainer {
+        command: Box::new(command),
+        container: Box::new(ContainerInfo {
+            r#type: Type::Mesos.into(),
+            stderr_to_stdout: program.merges_stderr.then_some(true),
+            startup: Some(Box::new(startup)),
+            ..Default::default()
+        }),
+    }
+}

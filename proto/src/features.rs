@@ -1,0 +1,46 @@
+//! How a framework learns that a task option reaches the agent and is understood there.
+//!
+//! The agent reports its features to the master, and the master turns them into an attribute of its
+//! offers. An attribute of the agent itself would also pass a master that drops the option.
+
+use crate::mesos::agent_info::Feature;
+use crate::mesos::{self, AgentInfo, Attribute};
+
+/// The name of the attribute. Its text is a list of words between spaces.
+pub const ATTRIBUTE: &str = "allot.features";
+/// The word for `ContainerInfo.startup`.
+pub const STARTUP: &str = "startup";
+
+/// The attribute for the offers of `agent`, or `None` if it has no known feature.
+pub fn attribute(agent: &AgentInfo) -> Option<Attribute> {
+    let words = agent.features().filter_map(|feature| match feature {
+        Feature::Unknown => None,
+        Feature::Startup => Some(STARTUP),
+    });
+    let value = words.collect::<Vec<_>>().join(" ");
+    (!value.is_empty()).then(|| Attribute {
+        name: ATTRIBUTE.to_owned(),
+        r#type: mesos::value::Type::Text.into(),
+        text: Some(mesos::value::Text { value }),
+        ..Default::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_known_features_are_offered() {
+        let offered = |features| {
+            let agent = AgentInfo {
+                features,
+                ..Default::default()
+            };
+            attribute(&agent).map(|attribute| attribute.text.unwrap().value)
+        };
+        assert_eq!(offered(vec![]), None);
+        assert_eq!(offered(vec![77]), None);
+        assert_eq!(offered(vec![77, 1]).as_deref(), Some(STARTUP));
+    }
+}
