@@ -25,6 +25,7 @@ mod usage;
 
 pub(crate) use cpu_time::sample_cpu;
 pub use floor::run_floor;
+pub use isolators::CgroupTrial;
 pub use launcher::launcher_main;
 pub use supervisor::process::LauncherError;
 pub(crate) use sys::{act_as, with_fs_user};

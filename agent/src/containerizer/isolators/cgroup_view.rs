@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use cgroups_rs::fs::cgroup::get_cgroups_relative_paths;
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 
@@ -36,14 +37,16 @@ pub(super) struct Opened<'a> {
 impl CgroupView {
     /// The launcher's own groups, which a container inherits in hierarchies without an isolator.
     pub(super) fn of_host() -> Self {
-        let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let own = get_cgroups_relative_paths().unwrap_or_default();
         let v2 = hierarchy::unified().filter(|mount| mount == Path::new(TOP));
         let hierarchies = match v2 {
             Some(mount) => vec![(mount, vec![String::new()])],
             None => hierarchy::of_v1(),
         };
         let group = |(mount, controllers): (PathBuf, Vec<String>)| {
-            let below = own_group(&own, &controllers).unwrap_or_default();
+            // The entry of v2 has an empty name.
+            let below = controllers.iter().find_map(|name| own.get(name));
+            let below = below.map_or("", |path| path.trim_start_matches('/'));
             // In a container, the mount may already be that of the group.
             let group = Some(mount.join(below)).filter(|group| group.is_dir());
             (mount.clone(), group.unwrap_or(mount))
@@ -101,32 +104,5 @@ impl Opened<'_> {
             sys::restrict_path(c"/sys/fs/cgroup", Refuses::Writes)?;
         }
         Ok(())
-    }
-}
-
-/// The relative path of a process's group in the hierarchy with these controllers, from its
-/// `/proc/PID/cgroup`. The line of v2 has an empty list of controllers.
-fn own_group<'a>(listed: &'a str, controllers: &[String]) -> Option<&'a str> {
-    listed.lines().find_map(|line| {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let first = fields.next()?.split(',').next()?;
-        let is_it = controllers.iter().any(|controller| controller == first);
-        fields.next().filter(|_| is_it)?.strip_prefix('/')
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_group_is_found_by_a_controller_of_its_hierarchy() {
-        let listed = "3:cpu,cpuacct:/a/b\n1:name=systemd:/c\n0::/d:e\n";
-        let group = |names: &[&str]| {
-            let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            super::own_group(listed, &names)
-        };
-        assert_eq!(group(&["rw", "cpu", "cpuacct"]), Some("a/b"));
-        assert_eq!(group(&["rw", "name=systemd"]), Some("c"));
-        assert_eq!(group(&[""]), Some("d:e"));
-        assert_eq!(group(&["rw", "memory"]), None);
     }
 }

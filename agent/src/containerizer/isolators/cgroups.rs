@@ -3,6 +3,10 @@
 //! Groups lie at `<hierarchy>/allotment/<agent>/<container>`; nothing outside `allotment/<agent>`
 //! is ever touched, except that v2 wants controllers switched on along the way.
 //! In the hierarchy of the cpu controller, revocable containers use [`REVOCABLE`] instead.
+//!
+//! Under systemd, the cgroup of a unit with `Delegate=yes` takes the place of `<hierarchy>`. It is
+//! not the agent's own unit: on v2, systemd before 254 cannot start a process in a unit whose
+//! controllers are in use below it, so the agent could not restart while tasks run.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -12,28 +16,61 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-
 use super::super::sys::Entrance;
 use super::controller::{Controller, Setting, write_existing};
-use super::hierarchy::{self, processes, unified};
+use super::hierarchy::{self, lists, unified};
+use super::library::{self, is_populated, kill_members};
 use super::spares;
 use super::spares::Spares;
 use super::spec::IsolationSpec;
 use super::{Version, memory};
 
 /// The group of ours in every hierarchy.
-const OURS: &str = "allotment";
+const OURS: Top = Top {
+    name: "allotment",
+    unit: "allot-tasks.service",
+};
 /// The idle-priority sibling of [`OURS`]. Inside `OURS`, revocable containers would use up its share
 /// of the machine, and ordinary containers would then wait behind processes outside of it.
-const REVOCABLE: &str = "allotment-revocable";
+const REVOCABLE: Top = Top {
+    name: "allotment-revocable",
+    unit: "allot-revocable-tasks.service",
+};
+/// Where the process that keeps a unit active is moved: on v2, a group with controllers for its
+/// children cannot hold processes.
+const HOLDER: &str = "holder";
+
+/// A group that holds those of all agents.
+#[derive(Debug, Clone, Copy)]
+struct Top {
+    name: &'static str,
+    /// The delegated unit that it is in, which `allot-agent.service` starts in the root slice.
+    unit: &'static str,
+}
+
+impl Top {
+    /// Where it can be in the hierarchy at `mount`: in its unit, and at the root.
+    fn places(self, mount: &Path) -> [PathBuf; 2] {
+        [mount.join(self.unit).join(self.name), mount.join(self.name)]
+    }
+
+    /// Where new containers go. On v1, systemd does not manage every hierarchy.
+    fn place(self, mount: &Path) -> PathBuf {
+        let [delegated, at_root] = self.places(mount);
+        if mount.join(self.unit).is_dir() {
+            delegated
+        } else {
+            at_root
+        }
+    }
+}
 
 /// One mounted hierarchy and which of our controllers it carries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Hierarchy {
     version: Version,
-    /// `<mount>/allotment/<agent>`.
+    mount: PathBuf,
+    /// `allotment/<agent>`, below the mount or the delegated unit.
     root: PathBuf,
     controllers: Vec<Controller>,
 }
@@ -100,7 +137,10 @@ impl Cgroups {
         let mounts = mounts.chain(unified().map(|mount| (Version::V2, mount)));
         let earlier = mounts
             .flat_map(|(version, mount)| {
-                [OURS, REVOCABLE].map(|top| (version, mount.join(top).join(agent)))
+                let tops = [OURS.places(&mount), REVOCABLE.places(&mount)];
+                tops.into_iter()
+                    .flatten()
+                    .map(move |top| (version, top.join(agent)))
             })
             .filter(|(_, group)| group.is_dir());
         Self {
@@ -147,9 +187,11 @@ impl Cgroups {
                 controller.v1()
             )
         })?;
-        let root = mount.join(OURS).join(&self.agent);
+        let top = OURS.place(&mount);
+        let root = top.join(&self.agent);
         let mut hierarchy = Hierarchy {
             version,
+            mount,
             root,
             controllers: vec![controller],
         };
@@ -166,10 +208,8 @@ impl Cgroups {
             Version::V1 => "v1",
             Version::V2 => "v2",
         };
-        Ok((
-            version,
-            format!("cgroup {version_name}, {}", mount.display()),
-        ))
+        let below = top.parent().unwrap_or(&top).display();
+        Ok((version, format!("cgroup {version_name}, {below}")))
     }
 
     /// Does without a controller after all.
@@ -198,6 +238,7 @@ impl Cgroups {
     }
 
     /// Makes the groups of one container and writes its settings; `None` without hierarchies.
+    /// Groups that are out of the container's reach can be reused.
     ///
     /// # Errors
     /// The file that could not be written and why, as a clause.
@@ -205,6 +246,7 @@ impl Cgroups {
         &mut self,
         container: &str,
         spec: &IsolationSpec,
+        is_out_of_reach: bool,
     ) -> Result<Option<Group>, String> {
         if self.hierarchies.is_empty() {
             return Ok(None);
@@ -213,7 +255,7 @@ impl Cgroups {
             let cpu = self.hierarchies.iter().find(|h| h.has_cpu());
             self.idle_root = cpu.map(|h| h.prepare_idle(&self.agent)).transpose()?;
         }
-        let reusable = spares::are_out_of_reach(spec) && !spec.idle_priority;
+        let reusable = is_out_of_reach && !spec.idle_priority;
         if reusable && let Some(group) = self.spares.take(container, &spec.settings) {
             return Ok(Some(group));
         }
@@ -242,7 +284,7 @@ impl Cgroups {
                 .iter()
                 .filter(|setting| hierarchy.controllers.contains(&setting.controller()));
             for setting in ours {
-                if let Err(error) = setting.apply(hierarchy.version, &path) {
+                if let Err(error) = setting.write(hierarchy.version, &path) {
                     group.remove();
                     return Err(format!(
                         "cannot limit the cgroup {}: {error}",
@@ -311,12 +353,7 @@ impl Cgroups {
         for group in leftovers.iter().filter(|group| !is_populated(group)) {
             // With the groups that containers made in it. Who cannot be killed keeps it, and who was
             // just killed does for a moment.
-            for _ in 0..15 {
-                if remove_all(group).is_ok() {
-                    break;
-                }
-                thread::sleep(Duration::from_millis(10));
-            }
+            let _ = library::remove_tree(group);
         }
     }
 }
@@ -328,9 +365,7 @@ impl Hierarchy {
 
     /// Creates the agent's group below [`REVOCABLE`], with the same controllers, and returns it.
     fn prepare_idle(&self, agent: &str) -> Result<PathBuf, String> {
-        let mut top = self.root.clone();
-        top.pop();
-        top.set_file_name(REVOCABLE);
+        let top = REVOCABLE.place(&self.mount);
         let idle = Self {
             root: top.join(agent),
             ..self.clone()
@@ -344,21 +379,35 @@ impl Hierarchy {
             Version::V1 => Setting::CpuShares(2),
             Version::V2 => Setting::CpuShares(1),
         };
-        lowest
-            .apply(self.version, &top)
+        library::update(&lowest, self.version, &top)
             .map_err(|error| format!("cannot lower the priority of {}: {error}", top.display()))?;
         Ok(idle.root)
     }
 
     /// Makes this agent's group, for containers to be limited by `controller` in it.
     fn prepare(&self, controller: Controller) -> Result<(), String> {
-        let made = hierarchy::make(controller, &self.root, self.version == Version::V1);
+        let made = library::create(controller, self.version, &self.root);
         made.map_err(|error| format!("{} cannot be made: {error}", self.root.display()))?;
-        if let (Version::V2, Some(name)) = (self.version, controller.v2()) {
-            // From the mount down to this agent's group: its children are the containers.
-            let above: Vec<&Path> = self.root.ancestors().take(3).collect();
-            for directory in above.into_iter().rev() {
-                let file = directory.join("cgroup.subtree_control");
+        let (Version::V2, Some(name)) = (self.version, controller.v2()) else {
+            return Ok(());
+        };
+        // The mount or the delegated unit. Nothing above it is ours to change.
+        let top = self.root.ancestors().nth(2).unwrap_or(&self.mount);
+        if top != self.mount {
+            library::move_members(top, HOLDER).map_err(|error| {
+                format!(
+                    "cannot move the process of {} to a leaf: {error}",
+                    top.display()
+                )
+            })?;
+        }
+        library::enable(name, top, &self.root);
+        // Writing again yields the kernel's reason for a failure. It also covers a v2 hierarchy
+        // beside those of v1, which the crate does not know.
+        let above: Vec<&Path> = self.root.ancestors().take(3).collect();
+        for group in above.into_iter().rev() {
+            if !lists(group, "cgroup.subtree_control", name) {
+                let file = group.join("cgroup.subtree_control");
                 write_existing(&file, &format!("+{name}")).map_err(|error| {
                     format!("cannot write +{name} to {}: {error}", file.display())
                 })?;
@@ -368,19 +417,11 @@ impl Hierarchy {
     }
 }
 
-/// Removes a group with those below it; one that still has processes stays.
-fn remove_all(group: &Path) -> io::Result<()> {
-    for below in subgroups(group) {
-        remove_all(&below)?;
-    }
-    fs::remove_dir(group)
-}
-
 /// Removes an agent's group in one hierarchy, and the one above where no other agent has any.
 fn tear_down(root: &Path) {
-    let _ = fs::remove_dir(root);
+    let _ = library::remove(root);
     if let Some(ours) = root.parent() {
-        let _ = fs::remove_dir(ours);
+        let _ = library::remove(ours);
     }
 }
 
@@ -443,14 +484,14 @@ impl Group {
     pub(super) fn change(&mut self, setting: &Setting) {
         self.may_keep = false;
         for (version, path) in &self.paths {
-            let _ = setting.apply(*version, path);
+            let _ = library::update(setting, *version, path);
         }
     }
 
     /// Removes the groups; true when nothing is left of them. At once: the last process may still be
     /// leaving, and the launcher has others to serve meanwhile.
     pub(in super::super) fn remove(&mut self) -> bool {
-        self.paths.retain(|(_, path)| match fs::remove_dir(path) {
+        self.paths.retain(|(_, path)| match library::remove(path) {
             Ok(()) => false,
             Err(error) => error.kind() != io::ErrorKind::NotFound,
         });
@@ -488,17 +529,9 @@ fn find(controller: Controller) -> Option<(Version, PathBuf)> {
         return Some((Version::V1, mount));
     }
     let mount = unified()?;
-    let offers = |name: &str| {
-        let offered = fs::read_to_string(mount.join("cgroup.controllers"));
-        offered.is_ok_and(|offered| offered.split_ascii_whitespace().any(|one| one == name))
-    };
+    let offers = |name| lists(&mount, "cgroup.controllers", name);
     let found = controller.v2().is_none_or(offers);
     found.then_some((Version::V2, mount))
-}
-
-/// Whether any process is inside.
-fn is_populated(group: &Path) -> bool {
-    !processes(group).is_empty()
 }
 
 pub(super) fn subgroups(root: &Path) -> Vec<PathBuf> {
@@ -512,22 +545,28 @@ pub(super) fn subgroups(root: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Kills whatever is in a group: as a whole where the kernel can (v2), and stopped first where
-/// there is a freezer, so that nothing forks away meanwhile.
-fn kill_members(group: &Path) {
-    if write_existing(&group.join("cgroup.kill"), "1").is_ok() {
-        return;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_are_at_the_root_unless_their_unit_is_delegated() {
+        let mount = tempfile::tempdir().unwrap();
+        let mount = mount.path();
+        assert_eq!(OURS.place(mount), mount.join("allotment"));
+        fs::create_dir(mount.join(OURS.unit)).unwrap();
+        assert_eq!(
+            OURS.place(mount),
+            mount.join("allot-tasks.service/allotment")
+        );
+        assert_eq!(REVOCABLE.place(mount), mount.join("allotment-revocable"));
     }
-    let freezer = group.join("freezer.state");
-    let frozen = write_existing(&freezer, "FROZEN").is_ok();
-    for member in processes(group) {
-        // 0 stands for processes of namespaces out of sight, and would mean our own group.
-        if member >= 2 {
-            let _ = kill(Pid::from_raw(member), Signal::SIGKILL);
+
+    #[test]
+    fn the_agents_unit_starts_the_delegated_units() {
+        let unit = include_str!("../../../../packaging/systemd/allot-agent.service");
+        for top in [OURS, REVOCABLE] {
+            assert!(unit.contains(&format!("--unit={}", top.unit)), "{top:?}");
         }
-    }
-    if frozen {
-        // Signals of frozen processes take effect when they thaw.
-        let _ = write_existing(&freezer, "THAWED");
     }
 }

@@ -91,24 +91,28 @@ impl Setting {
         )
     }
 
-    /// Tells it a group.
+    /// Writes it directly, which only the launch path does: `agent/benches/cgroups.rs` compares the
+    /// cost. Everything else uses [`super::library::update`].
     ///
     /// # Errors
     /// What could not be written and why.
-    pub(super) fn apply(&self, version: Version, group: &Path) -> io::Result<()> {
+    pub(super) fn write(&self, version: Version, group: &Path) -> io::Result<()> {
         let (file, text) = self.written(version);
         match write_existing(&group.join(file), &text) {
             Err(error) if self.is_optional() && error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => {
-                let what = format!("{file} does not take {text:?}: {error}");
-                Err(io::Error::new(error.kind(), what))
-            }
-            Ok(()) => Ok(()),
+            written => written.map_err(|error| self.refused(version, &error)),
         }
     }
 
+    /// Adds the file and the value to the kernel's error.
+    pub(super) fn refused(&self, version: Version, error: &io::Error) -> io::Error {
+        let (file, text) = self.written(version);
+        let what = format!("{file} does not take {text:?}: {error}");
+        io::Error::new(error.kind(), what)
+    }
+
     /// Into which file, and what.
-    fn written(&self, version: Version) -> (&'static str, String) {
+    pub(super) fn written(&self, version: Version) -> (&'static str, String) {
         let named = |v1, v2| match version {
             Version::V1 => v1,
             Version::V2 => v2,

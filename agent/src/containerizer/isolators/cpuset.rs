@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use super::super::protocol::messages::Launch;
 use super::controller::Controller;
-use super::{Host, Isolate, IsolationSpec, Setting, Version};
+use super::{Host, Isolate, IsolationSpec, Setting, Version, library};
 use crate::isolation::Isolator;
 
 type Cores = BTreeSet<u32>;
@@ -140,7 +140,7 @@ impl Cpuset {
         let cores = Setting::Cores(print(&self.cores.free));
         for container in &self.cores.sharing {
             // One that is just ending has no group any more.
-            let _ = cores.apply(Version::V1, &self.root.join(container));
+            let _ = library::update(&cores, Version::V1, &self.root.join(container));
         }
     }
 }

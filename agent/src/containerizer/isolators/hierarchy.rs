@@ -1,38 +1,23 @@
-//! Where cgroups are mounted, and what the files of a group say.
+//! Where cgroups are mounted, and direct reads of the few counters that every task's exit needs.
 //!
-//! The kernel's own documents are the contract: `cgroup-v1/` and `cgroup-v2.rst`. A library for this
-//! brings an implementation of D-Bus with it, and took a seventh of the time of a build.
+//! `cgroups-rs` reads eleven files for any statistic of memory, and lacks `memory.events`.
 
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
-
-use super::controller::{Controller, write_existing};
-
-/// Where a machine without v1 has v2.
-const UNIFIED: &str = "/sys/fs/cgroup";
+use cgroups_rs::fs::hierarchies::{UNIFIED_MOUNTPOINT, is_cgroup2_unified_mode, mountinfo_self};
 
 /// The mounted hierarchies of v1, each with its controllers.
 pub(super) fn of_v1() -> Vec<(PathBuf, Vec<String>)> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    mounts.lines().filter_map(v1_in).collect()
-}
-
-fn v1_in(line: &str) -> Option<(PathBuf, Vec<String>)> {
-    let (place, kind) = line.split_once(" - ")?;
-    let mut kind = kind.split(' ');
-    let is_v1 = kind.next()? == "cgroup";
-    let options = kind.nth(1)?.split(',').map(str::to_owned);
-    let mount = place.split(' ').nth(4)?;
-    is_v1.then(|| (mount.into(), options.collect()))
+    let mounts = mountinfo_self().into_iter();
+    mounts.map(|m| (m.mount_point, m.super_opts)).collect()
 }
 
 /// Where v2 is mounted: machines that have v1 as well mount it at a place of their own.
 pub(super) fn unified() -> Option<PathBuf> {
-    if statfs(UNIFIED).is_ok_and(|found| found.filesystem_type() == CGROUP2_SUPER_MAGIC) {
-        return Some(UNIFIED.into());
+    if is_cgroup2_unified_mode() {
+        return Some(UNIFIED_MOUNTPOINT.into());
     }
     let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
     mounts.lines().find_map(|line| {
@@ -42,47 +27,21 @@ pub(super) fn unified() -> Option<PathBuf> {
     })
 }
 
-/// Makes a group with those above it. One of v1's cpusets has neither cores nor memory until it is
-/// told: it gets what the one above it has.
-///
-/// # Errors
-/// What the kernel says.
-pub(super) fn make(controller: Controller, group: &Path, is_v1: bool) -> io::Result<()> {
-    fs::create_dir_all(group)?;
-    if controller != Controller::Cpuset || !is_v1 {
-        return Ok(());
-    }
-    for file in ["cpuset.cpus", "cpuset.mems"] {
-        let value = |group: &Path| fs::read_to_string(group.join(file)).unwrap_or_default();
-        let is_empty = |group: &&Path| value(group).trim().is_empty() && group.join(file).exists();
-        let empty: Vec<&Path> = group.ancestors().take_while(is_empty).collect();
-        let Some(above) = empty.last().and_then(|group| group.parent()) else {
-            continue;
-        };
-        let given = value(above);
-        for group in empty.into_iter().rev() {
-            write_existing(&group.join(file), given.trim())?;
-        }
-    }
-    Ok(())
+/// The text of a short control file, which the kernel returns in one read.
+pub(super) fn read(group: &Path, file: &str) -> Option<String> {
+    let mut bytes = [0; 512];
+    let len = File::open(group.join(file)).ok()?.read(&mut bytes).ok()?;
+    Some(str::from_utf8(bytes.get(..len)?).ok()?.to_owned())
 }
 
-/// The processes in a group.
-pub(super) fn processes(group: &Path) -> Vec<i32> {
-    let listed = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
-    listed
-        .lines()
-        .filter_map(|line| line.parse().ok())
-        .collect()
+/// Whether a file of a group, such as `cgroup.controllers`, lists this word.
+pub(super) fn lists(group: &Path, file: &str, word: &str) -> bool {
+    read(group, file).is_some_and(|text| text.split_ascii_whitespace().any(|one| one == word))
 }
 
 /// The number in a file of a group; `None` where there is no such file, or no limit (`max`).
 pub(super) fn number(group: &Path, file: &str) -> Option<u64> {
-    fs::read_to_string(group.join(file))
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
+    read(group, file)?.trim().parse().ok()
 }
 
 /// The number behind a name in a file of lines such as `oom_kill 1`.
@@ -98,13 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hierarchies_are_read_as_the_kernel_lists_them() {
-        let line = "33 24 0:30 / /sys/fs/cgroup/cpu,cpuacct rw,nosuid shared:9 - cgroup cgroup rw,cpu,cpuacct";
-        let (mount, controllers) = v1_in(line).unwrap();
-        assert_eq!(mount, Path::new("/sys/fs/cgroup/cpu,cpuacct"));
-        assert!(controllers.contains(&"cpu".to_owned()));
-        assert_eq!(v1_in(&line.replace("- cgroup ", "- cgroup2 ")), None);
-        assert_eq!(v1_in("nothing"), None);
+    fn counters_are_found_by_their_whole_name() {
         let events = "low 0\noom 2\noom_kill 1\n";
         assert_eq!(
             (count(events, "oom"), count(events, "oom_kill")),

@@ -2,14 +2,13 @@
 //! and the use.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::super::protocol::messages::Launch;
 use super::cgroups::{Short, subgroups};
 use super::controller::Controller;
-use super::hierarchy::{count, number};
-use super::{Host, Isolate, IsolationSpec, Setting, Version};
+use super::hierarchy::{count, number, read};
+use super::{Host, Isolate, IsolationSpec, Setting, Version, library};
 use crate::core::Confinement;
 use crate::isolation::Isolator;
 
@@ -81,7 +80,7 @@ impl Memory {
         let sum = self.protected.iter().flatten().map(|(_, bytes)| bytes);
         let sum = sum.fold(0, |sum: u64, bytes| sum.saturating_add(*bytes));
         let protect = |group: &Path, bytes| {
-            let _ = Setting::MemoryRequestBytes(bytes).apply(Version::V2, group);
+            let _ = library::update(&Setting::MemoryRequestBytes(bytes), Version::V2, group);
         };
         protect(&self.root, sum);
         if let Some(ours) = self.root.parent() {
@@ -135,11 +134,9 @@ pub(super) fn limit_bytes(version: Version, group: &Path) -> Option<u64> {
     if !group.join("memory.stat").exists() {
         return None;
     }
-    let file = match version {
-        Version::V1 => "memory.limit_in_bytes",
-        Version::V2 => "memory.max",
-    };
-    Some(number(group, file).unwrap_or(Confinement::UNLIMITED))
+    let limit = library::memory(version, group).memory_stat().limit_in_bytes;
+    // The crate reports `max` as -1.
+    Some(u64::try_from(limit).unwrap_or(Confinement::UNLIMITED))
 }
 
 /// The kernel kills for want of at most eight pages at a time.
@@ -151,19 +148,20 @@ const KILLED_FOR_BYTES: u64 = 32 << 10;
 /// v1 does not say it outright: a group that never reached its limit is not to blame, and one that
 /// did may have filled it with cached pages alone. Who listens meanwhile ([`super::alarm`]) knows.
 pub(super) fn short(version: Version, group: &Path) -> Option<Short> {
-    let events = fs::read_to_string(group.join(match version {
+    let file = match version {
         Version::V1 => "memory.oom_control",
         Version::V2 => "memory.events",
-    }));
-    let events = events.ok()?;
+    };
+    let events = read(group, file)?;
     judge(count(&events, "oom_kill"), || match version {
         Version::V1 => {
             // Whichever of the two limits is reached first counts. Their counts of failures do
             // not: Linux 6.18 leaves them at zero where both limits are the same.
-            ["memory", "memory.memsw"].iter().any(|of| {
-                let read = |what: &str| number(group, &format!("{of}.{what}_in_bytes"));
-                is_reached(read("limit").unwrap_or(0), read("max_usage").unwrap_or(0))
-            })
+            let controller = library::memory(version, group);
+            let (memory, swap) = (controller.memory_stat(), controller.memswap());
+            let limit = |bytes| u64::try_from(bytes).unwrap_or(0);
+            is_reached(limit(memory.limit_in_bytes), memory.max_usage_in_bytes)
+                || is_reached(limit(swap.limit_in_bytes), swap.max_usage_in_bytes)
         }
         Version::V2 => count(&events, "oom") != Some(0),
     })

@@ -7,6 +7,7 @@
 //! - [`cgroups`]: hierarchies and the group of one container, [`spares`] those of none; [`cpu`],
 //!   [`memory`], [`pids`], [`cpuset`], [`blkio`], [`freezer`] say what to write there, for the
 //!   [`controller`]s of both versions. [`alarm`]: whose limit of memory was hit.
+//! - [`library`]: a group through `cgroups-rs`. `trial`: the launch path's cgroups, for a benchmark.
 //! - [`namespaces`]: own processes, IPC and host name; [`filesystem`]: own mounts, [`root`] under an
 //!   image; [`devices`]:
 //!   an own `/dev`; [`volumes`]: folders at other places, and [`secret`]s as files.
@@ -36,6 +37,7 @@ mod freezer;
 mod hierarchy;
 mod hooks;
 mod id_mapped;
+mod library;
 mod masks;
 mod memory;
 mod namespaces;
@@ -51,6 +53,7 @@ mod secret;
 mod spares;
 mod spec;
 mod tmpfs;
+mod trial;
 mod volumes;
 
 use std::collections::BTreeSet;
@@ -71,6 +74,7 @@ pub(super) use id_mapped::user_namespace_of;
 use rootless::Rootless;
 pub(super) use rootless::UserNamespace;
 pub(super) use spec::{IsolationSpec, Mounts};
+pub use trial::CgroupTrial;
 
 /// Which generation of the kernel's interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -204,7 +208,8 @@ impl Isolators {
             isolator.isolate(launch, &mut spec)?;
         }
         self.refuse_what_nobody_gives(launch)?;
-        let group = self.host.cgroups.create(&launch.name, &spec)?;
+        let is_out_of_reach = spares::are_out_of_reach(&spec);
+        let group = (self.host.cgroups).create(&launch.name, &spec, is_out_of_reach)?;
         if let Some(mounts) = &mut spec.mounts {
             mounts.complete(&spec.hardening, &self.cgroup_view, group.as_ref());
         }

@@ -14,6 +14,7 @@ use std::path::Path;
 use super::Version;
 use super::cgroups::Group;
 use super::controller::{Controller, Setting, write_existing};
+use super::hierarchy::{number, read};
 use super::spec::IsolationSpec;
 
 /// How many wait at most.
@@ -25,8 +26,6 @@ const PATIENCE: u32 = 20;
 const LEFT_BYTES_MAX: u64 = 2 << 20;
 /// And no more than this part of the limit.
 const LEFT_PART_MAX: u64 = 16;
-/// `CAP_SYS_ADMIN`: with it root makes `/sys` writable again.
-const SYS_ADMIN: u64 = 1 << 21;
 
 /// Groups without a container.
 #[derive(Debug, Default)]
@@ -80,8 +79,7 @@ impl Spares {
 /// Whether a container isolated like this cannot have changed its groups, nor made any below.
 pub(super) fn are_out_of_reach(spec: &IsolationSpec) -> bool {
     let hardening = &spec.hardening;
-    let as_root = hardening.sys_read_only
-        && (hardening.capabilities).is_some_and(|of_root| of_root.bounding & SYS_ADMIN == 0);
+    let as_root = hardening.sys_read_only && hardening.denies_sys_admin();
     let as_user = !hardening.sys_read_only && hardening.no_new_privs;
     spec.mounts.is_some() && (as_root || as_user)
 }
@@ -95,9 +93,21 @@ pub(super) fn may_keep(version: Version, settings: &[Setting]) -> bool {
 impl Group {
     /// Whether nothing is in it and next to nothing charged to it.
     fn is_as_new(&self) -> bool {
-        let is_deserted = |path: &Path| fs::read(path.join("tasks")).is_ok_and(|t| t.is_empty());
+        let is_deserted = |path: &Path| read(path, "tasks").is_some_and(|t| t.is_empty());
+        // Every process enters all groups, and one counter is cheaper than a list for each.
+        let is_empty = || {
+            let mut paths = self.paths.iter().map(|(_, path)| path);
+            match paths
+                .clone()
+                .rev()
+                .find_map(|path| number(path, "pids.current"))
+            {
+                Some(processes) => processes == 0,
+                None => paths.all(|path| is_deserted(path)),
+            }
+        };
         self.may_keep
-            && self.paths.iter().all(|(_, path)| is_deserted(path))
+            && is_empty()
             && self
                 .memory
                 .as_ref()
@@ -106,8 +116,7 @@ impl Group {
 
     /// Whether little is charged to its memory; its peaks begin anew.
     fn is_light(&self, path: &Path) -> bool {
-        let charged = fs::read_to_string(path.join("memory.usage_in_bytes"));
-        let charged: Option<u64> = charged.ok().and_then(|text| text.trim().parse().ok());
+        let charged = number(path, "memory.usage_in_bytes");
         let left_max = LEFT_BYTES_MAX.min(self.limit_bytes / LEFT_PART_MAX);
         // Not every kernel counts swap.
         let _ = write_existing(&path.join("memory.memsw.max_usage_in_bytes"), "0");
