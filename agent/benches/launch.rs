@@ -12,7 +12,7 @@
     reason = "a measurement reads the clock and prints"
 )]
 
-#[path = "../tests/support/mod.rs"]
+#[path = "../tests/it/support/mod.rs"]
 mod support;
 
 use std::fs;

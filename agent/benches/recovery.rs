@@ -13,9 +13,7 @@
     reason = "a measurement reads the clock and prints"
 )]
 
-#[path = "../tests/support/apart.rs"]
-mod apart;
-#[path = "../tests/support/mod.rs"]
+#[path = "../tests/it/support/mod.rs"]
 mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use allotment_proto::convert::is_terminal;
 use allotment_types::Random;
-use apart::Apart;
+use support::apart::Apart;
 use support::{Mode, modes, program, shell};
 
 /// As in `allot`, so that what is measured is what ships.

@@ -7,7 +7,7 @@
     reason = "a measurement stops at what the machine refuses"
 )]
 
-#[path = "../tests/support/mod.rs"]
+#[path = "../tests/it/support/mod.rs"]
 mod support;
 
 use criterion::{Criterion, criterion_group, criterion_main};

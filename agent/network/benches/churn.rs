@@ -6,14 +6,14 @@
 #![allow(clippy::disallowed_methods, reason = "a measurement reads the clock")]
 #![allow(clippy::print_stdout, reason = "and says what it found")]
 
-#[path = "../tests/support/mod.rs"]
+#[path = "../tests/it/support/mod.rs"]
 mod support;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use allotment_network::{Network, Networks};
-use support::{Site, request, root};
+use support::{Site, needs_root, request};
 use tokio::task::JoinSet;
 
 const N_ATTACHED: usize = 1280;
@@ -47,10 +47,7 @@ async fn come_and_go(
 }
 
 fn main() {
-    if !root() {
-        println!("only root may make networks");
-        return;
-    }
+    needs_root();
     println!("network           at a time  p50        p99        a second");
     for (title, network, after) in [
         ("none", Network::None, After::Remove),

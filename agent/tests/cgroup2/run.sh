@@ -40,10 +40,8 @@ fi
 root=$work/root
 mkdir -p "$root"/{bin,dev,etc,proc,sys,tmp,tests,usr/bin,lib64}
 # Of the whole workspace: the agent alone has other features, and everything would be built again.
-built=$(cargo test --workspace --test isolation --test hardening --test mounts \
-    --test session --test pods \
-    --no-run --message-format=json 2>/dev/null | grep '/agent/Cargo.toml"' |
-    sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
+built=$(cargo test --workspace --test it --no-run --message-format=json 2>/dev/null |
+    grep '/agent/Cargo.toml"' | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
 with_libraries() {
     cp -L "$1" "$2"
     { ldd "$1" 2>/dev/null || true; } | grep -o '/[^ ]*' | while read -r library; do
@@ -70,14 +68,12 @@ echo cgroup2 > "$root/etc/hostname"
 
 # Without KVM every test counts: by default those that meet a control file, and one each that
 # enters a container and shares one.
-suites='isolation exceeds_its_memory no_memory_for fork_bomb limits_ ceiling groups_and contained_task weighs
-session is_isolated sessions_end_with_their_task
-pods share_their_processes'
-[ "${1:-}" = all ] && suites='isolation
-hardening
-mounts
-session is_isolated sessions_end_with_their_task
-pods share_their_processes'
+filters='exceeds_its_memory no_memory_for fork_bomb limits_ ceiling groups_and contained_task weighs'
+[ "${1:-}" = all ] && filters='.'
+others='^session::.*(is_isolated|sessions_end_with_their_task)|^pods::.*share_their_processes'
+[ "${1:-}" = all ] && others+='|^(hardening|mounts)::'
+tests=$("$root/tests/it" --list | sed -n 's/: test$//p' |
+    grep -E "^isolation::.*(${filters// /|})|$others" | xargs)
 cat > "$root/init" <<EOF
 #!/bin/busybox sh
 b=/bin/busybox
@@ -98,14 +94,7 @@ fi
 \$b ip link set lo up
 export PATH=/usr/bin:/bin HOME=/ ALLOT_TEST_LAUNCHER=/tests/allotment-launcher RUST_BACKTRACE=0
 echo "controllers: \$(\$b cat /sys/fs/cgroup/cgroup.controllers)"
-failed=0
-while read -r tests filters; do
-    echo "== \$tests"
-    /tests/\$tests --test-threads=2 \$filters < /dev/null || failed=1
-done <<SUITES
-$suites
-SUITES
-[ \$failed = 0 ] && echo cgroup2-all-passed
+/tests/it --test-threads=2 --include-ignored --exact $tests < /dev/null && echo cgroup2-all-passed
 \$b poweroff -f
 EOF
 chmod +x "$root/init"

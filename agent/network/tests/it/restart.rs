@@ -1,0 +1,175 @@
+//! Agents that are killed, and what the next one makes of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_network::{Network, Networks, Protocol};
+use tokio::task::JoinSet;
+
+use crate::support::{CLIENT, MACHINE, Namespace, Site, needs_root, request, settings};
+
+#[test]
+#[ignore = "needs root, iproute2, nftables and iptables"]
+fn an_agent_that_leaves_for_good_leaves_nothing() {
+    needs_root();
+    let site = Site::new();
+    site.machine.sh("iptables -P FORWARD DROP");
+    let before = site.machine.sh("nft list ruleset");
+    let networks = site.open(&[]);
+    let _web = site.container(&networks, request("web", Network::Bridge, &[(8080, 80)]));
+    site.machine.sh("iptables -P FORWARD ACCEPT");
+    site.wait(networks.leave());
+    assert!(site.links().is_empty(), "{:?}", site.links());
+    site.machine.sh("iptables -P FORWARD DROP");
+    assert_eq!(site.machine.sh("nft list ruleset"), before);
+}
+
+/// Tells a process of this program to be an agent.
+const FOLDER: &str = "ALLOT_TEST_NETWORK_FOLDER";
+
+#[test]
+#[ignore = "needs root, iproute2 and nftables"]
+fn containers_that_still_run_keep_their_network_and_others_leave_nothing() {
+    needs_root();
+    let site = Site::new();
+    let networks = site.open(&[]);
+    let ports = [(8080, 80), (8082, 82)];
+    let web = site.container(&networks, request("web", Network::Bridge, &ports));
+    let listener = web
+        .namespace
+        .run(|| TcpListener::bind("0.0.0.0:82").unwrap());
+    let connect = || TcpStream::connect((MACHINE, 8082)).unwrap();
+    let mut client = site.client.run(connect);
+    let (mut server, _) = listener.accept().unwrap();
+    let old = site.container(&networks, request("old", Network::Bridge, &[(8081, 80)]));
+    drop(networks);
+    // Nobody is there: links and rules go on by themselves.
+    assert_eq!(site.client.ask(Protocol::Tcp, MACHINE, 8080), Some(CLIENT));
+
+    let networks = site.open(&["web", "never heard of"]);
+    assert_eq!(networks.address("web"), Some(web.address));
+    assert_eq!(networks.address("old"), None);
+    server.write_all(b"still there").unwrap();
+    drop(server);
+    let mut heard = String::new();
+    client.read_to_string(&mut heard).unwrap();
+    assert_eq!(heard, "still there");
+    for protocol in [Protocol::Tcp, Protocol::Udp] {
+        assert_eq!(site.client.ask(protocol, MACHINE, 8080), Some(CLIENT));
+        let loopback = std::net::Ipv4Addr::LOCALHOST;
+        assert!(site.machine.ask(protocol, loopback, 8080).is_some());
+        assert_eq!(site.client.ask(protocol, MACHINE, 8081), None);
+    }
+    assert_eq!(site.links().len(), 2, "{:?}", site.links());
+    let new = site.container(&networks, request("new", Network::Bridge, &[(8081, 80)]));
+    assert!(new.address != web.address && new.address != old.address);
+    drop(networks);
+
+    let _networks = site.open(&[]);
+    assert!(site.links().is_empty(), "{:?}", site.links());
+    assert_eq!(site.machine.sh("nft list ruleset"), "");
+}
+
+/// What another process does as an agent until it is killed; it says what it has done.
+fn be_an_agent(folder: &Path) {
+    let settings = settings(folder);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let networks = Arc::new(Networks::open(settings, &BTreeSet::new()).await.unwrap());
+        let mut all = JoinSet::new();
+        for worker in 0..4_u16 {
+            let networks = networks.clone();
+            all.spawn(async move {
+                for n in 0.. {
+                    let name = format!("{worker}-{n}");
+                    let ports = [(9000 + 1000 * worker + n, 80)];
+                    let request = request(&name, Network::Bridge, &ports);
+                    let attached = networks.attach(request).await.unwrap();
+                    println!("\n+ {name} {}", attached.namespace.as_raw_fd());
+                    if n % 3 == 2 {
+                        println!("\n- {name}");
+                        networks.detach(&name).await;
+                    }
+                    std::mem::forget(attached);
+                }
+            });
+        }
+        all.join_next().await;
+    });
+}
+
+#[test]
+#[ignore = "needs root, iproute2 and nftables"]
+fn an_agent_may_be_killed_at_any_instant() {
+    needs_root();
+    if let Some(folder) = std::env::var_os(FOLDER) {
+        return be_an_agent(Path::new(&folder));
+    }
+    let site = Site::new();
+    // Before the first container everything around it is made; afterwards four come at a time.
+    let early = [4, 8, 12, 16, 20, 24].map(|milliseconds| (milliseconds, 0));
+    let late = [1, 2, 3, 5, 8, 13, 21, 34, 55].map(|n_lines| (0, n_lines));
+    for (milliseconds, n_lines) in early.into_iter().chain(late) {
+        let mut agent = site.machine.run(|| {
+            let mut agent = Command::new(std::env::current_exe().unwrap());
+            agent.arg("restart::an_agent_may_be_killed_at_any_instant");
+            agent.args(["--exact", "--ignored", "--nocapture"]);
+            agent.env(FOLDER, site.folder.path());
+            agent.stdout(Stdio::piped()).spawn().unwrap()
+        });
+        let mut said = BufReader::new(agent.stdout.take().unwrap()).lines();
+        let mut live = BTreeMap::new();
+        let process = agent.id();
+        let mut hear = |line: String| {
+            let words: Vec<&str> = line.split(' ').collect();
+            match words[..] {
+                ["+", name, fd] => {
+                    // Somebody must be in there, or it ends with its agent.
+                    let path = format!("/proc/{process}/fd/{fd}");
+                    if let Ok(namespace) = File::open(path) {
+                        live.insert(name.to_owned(), Namespace(namespace.into()));
+                    }
+                }
+                ["-", name] => drop(live.remove(name)),
+                _ => {}
+            }
+        };
+        let lines = said.by_ref().map_while(Result::ok);
+        lines
+            .filter(|line| line.contains(' '))
+            .take(n_lines)
+            .for_each(&mut hear);
+        std::thread::sleep(Duration::from_millis(milliseconds));
+        agent.kill().unwrap();
+        agent.wait().unwrap();
+        said.map_while(Result::ok).for_each(&mut hear);
+
+        assert!(n_lines < 8 || live.len() > 1, "{n_lines}: {}", live.len());
+        let names: Vec<&str> = live.keys().map(String::as_str).collect();
+        let networks = site.open(&names);
+        assert_eq!(
+            site.links().len(),
+            live.len() + usize::from(!live.is_empty())
+        );
+        for (name, namespace) in &live {
+            let address = networks.address(name).unwrap();
+            namespace.greet(80);
+            assert!(
+                site.machine.ask(Protocol::Tcp, address, 80).is_some(),
+                "{name}"
+            );
+        }
+        drop(networks);
+        drop(live);
+        let _networks = site.open(&[]);
+        assert!(site.links().is_empty(), "{:?}", site.links());
+        assert_eq!(site.machine.sh("nft list ruleset"), "");
+    }
+}

@@ -1,0 +1,35 @@
+//! The agent's integration tests: its core on virtual time, and real processes.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod check;
+mod containers;
+mod core;
+mod edge;
+mod executor_http;
+mod executor_outlives;
+mod executors;
+mod fetch;
+mod files;
+mod hardening;
+mod host_users;
+mod hostile;
+mod images;
+mod imports;
+mod isolation;
+mod masters;
+mod mesos_session;
+mod mounts;
+mod nested;
+mod nested_core;
+mod outlive;
+mod oversubscription;
+mod pods;
+mod recover;
+mod session;
+mod software;
+mod startup;
+mod succession;
+mod support;
+mod terminal;
+mod volumes;
