@@ -15,9 +15,18 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 pub(crate) use allotment_benches::port::free_port;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 /// Generous: the machine may be busy with other tests. Only a failing test waits this long.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
+
+/// Fails a test that needs root and was started without it.
+#[track_caller]
+pub(crate) fn require_root() {
+    let uid = nix::unistd::geteuid();
+    assert!(uid.is_root(), "this test needs root, but runs as uid {uid}");
+}
 
 /// The binary under test, with nothing of the developer's environment that could change it.
 pub(crate) fn command(args: &[&str]) -> Command {
@@ -73,12 +82,13 @@ pub(crate) fn allot(args: &[&str]) -> Ended {
 /// Runs a prepared command to its end, which must come within [`DEADLINE`].
 #[track_caller]
 pub(crate) fn finish(command: &mut Command) -> Ended {
+    let program = command.get_program().display().to_string();
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .unwrap();
+        .unwrap_or_else(|error| panic!("cannot run {program}: {error}; is it installed?"));
     let mut stdout = child.stdout.take().unwrap();
     let mut stderr = child.stderr.take().unwrap();
     let read_stdout = std::thread::spawn(move || {
@@ -195,9 +205,8 @@ impl Process {
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        let pid = self.pid().to_string();
-        let status = Command::new("kill").args(["-s", name, &pid]).status();
-        assert!(status.unwrap().success());
+        let pid = Pid::from_raw(self.pid().cast_signed());
+        kill(pid, format!("SIG{name}").parse::<Signal>().unwrap()).unwrap();
     }
 
     /// Waits for its end and returns the exit code.
