@@ -146,10 +146,9 @@ mod tests {
     ]);
 
     #[test]
+    #[ignore = "needs root and libnss-extrausers"]
     fn accounts_of_other_nss_modules_are_found_through_getent() {
-        if !geteuid().is_root() {
-            return;
-        }
+        assert!(geteuid().is_root(), "this test needs root");
         assert!(User::from_name("remote").unwrap().is_none());
         let expected = Account {
             name: "remote".to_owned(),

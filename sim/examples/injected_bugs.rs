@@ -1,7 +1,9 @@
 //! Looks for the first seed that finds each injected bug and prints the table of
 //! `sim/tests/it/injected_bugs.rs`.
 //!
-//!     cargo run --release -p allotment-sim --example injected_bugs [SEEDS] [BUG…]
+//! ```text
+//! cargo run --release -p allotment-sim --example injected_bugs [SEEDS] [BUG…]
+//! ```
 //!
 //! SEEDS: how many seeds to try, 500 unless given. The bug `None`, which has to be named, is the
 //! honest system: no seed may find it.

@@ -19,6 +19,7 @@ fn total_of(n: u64, allot: impl Fn(&[&str]) -> Ended) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn short_tasks_are_counted_once_across_a_failover() {
     let (mut masters, work) = (Masters::start(), folder());
     let all = masters

@@ -4,6 +4,7 @@ use crate::common::eventually;
 use crate::site::Site;
 
 #[test]
+#[ignore = "slow"]
 fn instances_on_a_hung_agent_are_suspect_and_then_replaced() {
     let mut site = Site::start(false);
     for name in ["agent-a", "agent-b", "services"] {

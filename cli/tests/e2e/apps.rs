@@ -1,6 +1,6 @@
 //! `allot app` as people use it: files as editors save them, apps that crash, changes in the way.
 
-use crate::common::{Process, command, eventually, finish, folder, text};
+use crate::common::{Process, command, eventually, finish, folder, require_root, text};
 
 #[test]
 fn what_stands_in_the_way_of_an_app_is_told_with_the_way_out() {
@@ -130,10 +130,9 @@ services:
 "#;
 
 #[test]
+#[ignore = "needs root"]
 fn a_compose_file_runs_as_a_group_and_a_change_of_it_is_told_before() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    require_root();
     let (data, files, image) = (folder(), folder(), crate::images::served());
     let mut local = Process::start(&["local", "--port=0", "--data", text(data.path())]);
     let master = local.ready("master");

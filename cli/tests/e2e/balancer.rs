@@ -66,7 +66,7 @@ impl Balancer {
             .arg("-f")
             .arg(&file)
             .spawn();
-        let process = process.expect("haproxy runs; bash test.sh installs it");
+        let process = process.expect("haproxy runs; bash test.sh --full installs it");
         eventually("haproxy listens", || UnixStream::connect(&socket).ok());
         Self {
             process,
@@ -118,6 +118,7 @@ fn healthy(services: &str) -> Vec<u16> {
 }
 
 #[test]
+#[ignore = "needs haproxy and python3"]
 fn a_balancer_follows_the_event_stream_through_a_rolling_restart() {
     let (data, files) = (folder(), folder());
     let mut local = Process::start(&["local", "--port=0", "--data", text(data.path())]);

@@ -254,6 +254,7 @@ fn python(packages: &[&str]) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs python3 and a download"]
 fn dasks_cluster_grows_and_shrinks_on_the_queue() {
     let pool = Pool::start("cpus:4;mem:4096");
     pool.write(

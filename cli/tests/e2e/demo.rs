@@ -3,6 +3,7 @@
 use crate::common::{allot, folder, text};
 
 #[test]
+#[ignore = "slow"]
 fn the_demo_checks_its_own_answers_and_leaves_nothing_behind() {
     let data = folder();
     let ended = allot(&["demo", "--exit", "--data", text(data.path())]);

@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use crate::common::{eventually, finish};
+use crate::common::{eventually, finish, require_root};
 use crate::full_disk::Disk;
 use crate::full_disk_start::{fill, free};
 use crate::site::Site;
@@ -59,10 +59,9 @@ fn the_queue_is_restored_on_another_machine_while_its_jobs_run() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_queue_on_a_full_disk_exits_and_keeps_every_job_that_it_accepted() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    require_root();
     let mut site = Site::start(false);
     let data = site.path("batch");
     std::fs::create_dir(&data).unwrap();
@@ -95,10 +94,9 @@ fn a_queue_on_a_full_disk_exits_and_keeps_every_job_that_it_accepted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_master_on_a_full_disk_leaves_the_others_working_and_returns() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    require_root();
     let mut site = Site::start(false);
     // The first master moves to a small disk while it is alone, so that it still leads.
     assert_eq!(site.take("master-0").terminate(), 0);
@@ -142,10 +140,9 @@ fn a_master_on_a_full_disk_leaves_the_others_working_and_returns() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_agent_with_a_full_disk_gets_no_tasks_until_it_has_room() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    require_root();
     let mut site = Site::start(false);
     let work = site.path("agent-a");
     std::fs::create_dir(&work).unwrap();

@@ -9,10 +9,9 @@ use std::path::Path;
 use allotment_benches::faults::{Args, run};
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn a_cluster_under_load_survives_one_fault_of_every_family() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    crate::common::require_root();
     let args = Args {
         minutes: 30,
         seed: 1,

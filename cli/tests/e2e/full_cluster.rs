@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::common::{Process, command, eventually, text};
+use crate::common::{Process, command, eventually, require_root, text};
 use crate::secured::Secured;
 
 /// One agent of four cores, services and batch.
@@ -143,26 +143,30 @@ fn room_is_reserved_for_allot_run() {
     holds(&cluster, "batch", 4.0);
 }
 
-#[test]
-fn only_jobs_that_allow_it_use_revocable_cores() {
-    // Without root an agent cannot oversubscribe, and such jobs wait like any other.
-    let is_root = nix::unistd::geteuid().is_root();
-    let cluster = cluster(if is_root { &["--oversubscribe"] } else { &[] });
+/// Fills a cluster, and submits job 2, which may use revocable cores.
+fn full_with_a_revocable_job(agent_flags: &[&str]) -> (Secured, std::path::PathBuf) {
+    let cluster = cluster(agent_flags);
     let user = cluster.person("user", &["run:batch", "view", "as:*"]);
     submit(&cluster, &user, "queue 8").ok();
     holds(&cluster, "batch", 4.0);
     submit(&cluster, &user, "+AllowRevocable = True\nqueue").ok();
-    why(
-        &cluster,
-        &user,
-        "2",
-        if is_root {
-            "running on"
-        } else {
-            "4 idle jobs go before it"
-        },
-    );
-    holds(&cluster, "batch", if is_root { 5.0 } else { 4.0 });
+    (cluster, user)
+}
+
+#[test]
+#[ignore = "needs root"]
+fn only_jobs_that_allow_it_use_revocable_cores() {
+    require_root();
+    let (cluster, user) = full_with_a_revocable_job(&["--oversubscribe"]);
+    why(&cluster, &user, "2", "running on");
+    holds(&cluster, "batch", 5.0);
+}
+
+#[test]
+fn without_oversubscription_a_revocable_job_waits_like_any_other() {
+    let (cluster, user) = full_with_a_revocable_job(&[]);
+    why(&cluster, &user, "2", "4 idle jobs go before it");
+    holds(&cluster, "batch", 4.0);
     assert!(
         submit(&cluster, &user, "+AllowRevocable = yes\nqueue")
             .stderr

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::{Process, command, finish, folder, text};
+use crate::common::{Process, command, finish, folder, require_root, text};
 
 /// A small disk, unmounted when it is dropped.
 pub(crate) struct Disk<'a>(&'a Path);
@@ -33,10 +33,9 @@ impl Drop for Disk<'_> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn who_started_a_task_hears_that_its_disk_was_full() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    require_root();
     let folder = folder();
     let work = folder.path().join("work");
     std::fs::create_dir(&work).unwrap();

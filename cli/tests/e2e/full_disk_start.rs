@@ -8,7 +8,9 @@ use std::path::Path;
 use allotment_framework_sdk::{Store, StoreOp};
 use serde_json::json;
 
-use crate::common::{Process, allot, command, eventually, finish, folder, free_port, text};
+use crate::common::{
+    Process, allot, command, eventually, finish, folder, free_port, require_root, text,
+};
 use crate::framework::{Framework, endless};
 use crate::full_disk::Disk;
 
@@ -31,10 +33,9 @@ fn refusal(arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_agent_refuses_a_full_disk_and_with_room_again_takes_up_its_tasks() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    require_root();
     let folder = folder();
     let work = folder.path().join("work");
     std::fs::create_dir(&work).unwrap();
@@ -84,10 +85,9 @@ fn an_agent_refuses_a_full_disk_and_with_room_again_takes_up_its_tasks() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_master_whose_disk_is_full_ends_with_a_sentence_and_keeps_what_it_acknowledged() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    require_root();
     let folder = folder();
     let data = folder.path().join("data");
     std::fs::create_dir(&data).unwrap();

@@ -48,6 +48,7 @@ const UNAUTHENTICATED: &str = "16";
 const DENIED: &str = "7";
 
 #[test]
+#[ignore = "needs curl"]
 fn a_certificate_opens_what_its_owner_may_and_nothing_else() {
     let mut cluster = Secured::begin();
     let token = cluster.token(&["token", "add", "agent"]);
@@ -110,6 +111,7 @@ fn a_certificate_opens_what_its_owner_may_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn no_path_and_no_body_takes_a_role_down() {
     let data = folder();
     let mut local = Process::start(&["local", "--port=0", "--data", text(data.path())]);

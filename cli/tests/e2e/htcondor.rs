@@ -1,10 +1,9 @@
 //! Batch jobs and the `condor_*` commands against the recorded answers of a real HTCondor.
 
 #[test]
+#[ignore = "needs root, python3 and Java"]
 fn jobs_behave_as_they_did_under_htcondor() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    crate::common::require_root();
     let mut check = std::process::Command::new("python3");
     check.args([
         "-B",

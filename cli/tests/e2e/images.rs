@@ -6,7 +6,7 @@ use std::path::Path;
 use allotment_images::made::{Builder, Made};
 use allotment_images::process;
 
-use crate::common::{Cluster, Process, allot, folder, text};
+use crate::common::{Cluster, Process, allot, folder, require_root, text};
 
 /// An image with a shell and a few programs, which says what it is asked to run; its name in a
 /// registry that lives as long as the test.
@@ -28,10 +28,9 @@ pub(crate) fn served() -> String {
 }
 
 #[test]
+#[ignore = "needs root, python3, busybox and docker-registry"]
 fn containers_behave_as_they_did_under_docker() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    require_root();
     let mut check = std::process::Command::new("python3");
     check.args([
         "-B",
@@ -65,15 +64,10 @@ pub(crate) fn serve(made: Made) -> String {
     name
 }
 
-fn root() -> bool {
-    nix::unistd::geteuid().is_root()
-}
-
 #[test]
+#[ignore = "needs root"]
 fn a_command_runs_from_an_image_as_with_docker() {
-    if !root() {
-        return;
-    }
+    require_root();
     let (cluster, image) = (Cluster::start(&["cpus:2;mem:512"]), served());
     // The network of this machine stays as it is.
     let run = |args: &[&str]| {
@@ -105,10 +99,9 @@ fn a_command_runs_from_an_image_as_with_docker() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_job_in_an_image_reads_its_inputs_and_brings_its_outputs_home() {
-    if !root() {
-        return;
-    }
+    require_root();
     let (cluster, image) = (Cluster::start(&["cpus:2;mem:512"]), served());
     let folder = folder();
     let path = |name: &str| text(&folder.path().join(name)).to_owned();

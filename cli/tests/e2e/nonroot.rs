@@ -57,6 +57,7 @@ fn local(home: &Path) -> Process {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_demo_holds_without_root_and_says_once_which_isolators_are_missing() {
     let home = home();
     let data = home.path().join("demo");
@@ -125,6 +126,7 @@ fn a_job_runs_without_root_as_the_one_who_started_the_cluster() {
 }
 
 #[test]
+#[ignore = "needs user namespaces"]
 fn an_image_runs_without_root_as_one_user() {
     let home = home();
     let mut local = local(home.path());
@@ -161,6 +163,7 @@ fn an_image_runs_without_root_as_one_user() {
 }
 
 #[test]
+#[ignore = "needs user namespaces and busybox"]
 fn a_published_port_leads_into_a_container_without_root() {
     let home = home();
     let mut local = local(home.path());

@@ -176,6 +176,7 @@ fn trusting(provider: &Shared) -> (Secured, String) {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn bearer_tokens_follow_the_providers_key_rotation() {
     let provider = Provider::start();
     let (cluster, _) = trusting(&provider);
@@ -250,6 +251,7 @@ fn the_cli_logs_in_with_a_device_code() {
 }
 
 #[test]
+#[ignore = "needs Chromium and curl"]
 fn a_browser_signs_in_and_out() {
     let provider = Provider::start();
     let (cluster, _) = trusting(&provider);

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 
 use allotment_benches::faults::net::Net;
 
-use crate::common::{Ended, eventually, finish, folder, text};
+use crate::common::{Ended, eventually, finish, folder, require_root, text};
 
 const NAMES: [&str; 3] = ["one", "two", "three"];
 
@@ -247,10 +247,9 @@ impl Drop for Machines {
 }
 
 #[test]
+#[ignore = "needs root, iproute2 and dpkg"]
 fn three_machines_become_a_cluster_by_following_the_page() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    require_root();
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
     let page = std::fs::read_to_string(docs.join("operations.md")).unwrap();
     let install = std::fs::read_to_string(docs.join("install.md")).unwrap();

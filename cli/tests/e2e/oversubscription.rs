@@ -8,7 +8,7 @@ use allotment_framework_sdk::{Capability, Task};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_types::{Fixed, Resources};
 
-use crate::common::{Cluster, Process, allot, eventually, folder, text};
+use crate::common::{Cluster, Process, allot, eventually, folder, require_root, text};
 use crate::framework::{Framework, task};
 
 /// An agent whose tasks outlive it, until this is dropped.
@@ -64,11 +64,9 @@ fn launch(framework: &mut Framework, task: &Task) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_revocable_task_survives_restarts_and_is_evicted_when_the_owner_needs_its_core() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: cgroups require root");
-        return;
-    }
+    require_root();
     let mut cluster = Cluster::start(&[]);
     // Other tests can starve the revocable task while it starts.
     let mut agent = Agent(Agent::spawn(&cluster, "1h"));

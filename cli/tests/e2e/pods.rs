@@ -9,7 +9,7 @@ use std::sync::mpsc;
 
 use serde_json::{Value, json};
 
-use crate::common::{Cluster, DEADLINE, Process, eventually, get, text};
+use crate::common::{Cluster, DEADLINE, Process, eventually, get, require_root, text};
 
 /// Master, agent and services on a network of this thread's own.
 struct Site {
@@ -20,11 +20,8 @@ struct Site {
 }
 
 impl Site {
-    /// `None` without root.
-    fn start() -> Option<Self> {
-        if !nix::unistd::geteuid().is_root() {
-            return None;
-        }
+    fn start() -> Self {
+        require_root();
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         assert!(
             Command::new("ip")
@@ -52,7 +49,7 @@ impl Site {
         eventually("services leads", || {
             get(&format!("{}/v2/apps", site.url)).filter(|(status, _)| *status == 200)
         });
-        Some(site)
+        site
     }
 
     fn start_agent(&mut self) {
@@ -125,10 +122,9 @@ fn shell(line: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs root, iproute2 and python3"]
 fn containers_of_a_pod_share_network_and_volumes_and_outlive_their_agent() {
-    let Some(mut site) = Site::start() else {
-        return;
-    };
+    let mut site = Site::start();
     let mounts =
         json!([{"name": "www", "mountPath": "www"}, {"name": "kept", "mountPath": "kept"}]);
     let writes = "echo $WORD > www/word; echo -n x >> kept/starts";
@@ -213,10 +209,9 @@ fn plugin(socket: &Path, folder: PathBuf) -> mpsc::Receiver<String> {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn an_external_volume_is_made_mounted_and_let_go() {
-    let Some(site) = Site::start() else {
-        return;
-    };
+    let site = Site::start();
     let external = json!({"name": "pg", "provider": "dvdi", "size": 5,
                           "options": {"dvdi/driver": "disks"}});
     site.add(&json!({
@@ -235,10 +230,9 @@ fn an_external_volume_is_made_mounted_and_let_go() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn a_managed_plugins_volume_is_found_below_dockers_data_root() {
-    let Some(site) = Site::start() else {
-        return;
-    };
+    let site = Site::start();
     let home = site.path("docker/plugins/4f2a");
     std::fs::create_dir_all(home.join("propagated-mount/pg")).unwrap();
     std::fs::write(home.join("propagated-mount/pg/rows"), "managed rows").unwrap();
@@ -257,10 +251,9 @@ fn a_managed_plugins_volume_is_found_below_dockers_data_root() {
 }
 
 #[test]
+#[ignore = "needs root, iproute2, python3 and openssl"]
 fn checks_limits_and_executors_reach_the_agent() {
-    let Some(site) = Site::start() else {
-        return;
-    };
+    let site = Site::start();
     let tls = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=a -keyout key -out cert && \
                exec openssl s_server -www -key key -cert cert -accept $PORT0";
     site.add(&json!({

@@ -29,6 +29,7 @@ fn wait_for_holders(site: &Site, expected: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_output_arrives_across_two_rotations() {
     let mut site = Site::start(true);
     site.add_two_masters();

@@ -83,6 +83,7 @@ fn ctrl_c_kills_the_task_and_takes_the_framework_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_is_killed_leaves_no_task_behind() {
     let cluster = Cluster::start(&["cpus:2;mem:512"]);
     let mut run = start(

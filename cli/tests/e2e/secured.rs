@@ -140,6 +140,7 @@ fn app(cluster: &Secured, id: &str) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
     let mut cluster = Secured::begin();
     let agent = cluster.token(&["token", "add", "agent"]);
@@ -463,6 +464,7 @@ fn wrong_tokens_and_credentials_say_what_to_do() {
 }
 
 #[test]
+#[ignore = "needs curl and openssl"]
 fn an_authority_of_ones_own_vouches_for_the_clusters() {
     let cluster = Secured::begin();
     let run = |script: &str| {
@@ -509,6 +511,7 @@ fn an_authority_of_ones_own_vouches_for_the_clusters() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_standby_lends_nobody_its_own_rights() {
     let mut cluster = Secured::begin();
     let alice = cluster.person("alice", &["view"]);

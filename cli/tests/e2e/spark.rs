@@ -1,6 +1,4 @@
 //! Apache Spark from its wheel, and the framework around it with pods that sleep.
-//!
-//! The tests that are ignored start more JVMs than each run can afford; `docs/spark.md` has their command.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -95,6 +93,7 @@ fn post(url: &str, (namespace, name): (&str, &str), mut labels: Value, flags: &[
 }
 
 #[test]
+#[ignore = "needs Java, python3 and a download"]
 fn real_spark_grows_shrinks_and_outlives_a_drain_and_a_kill() {
     let cluster = Cluster::start(&[AGENT, AGENT]);
     let folder = cluster.folder.path();
@@ -138,7 +137,7 @@ fn real_spark_grows_shrinks_and_outlives_a_drain_and_a_kill() {
 }
 
 #[test]
-#[ignore = "five JVMs"]
+#[ignore = "needs Java, python3 and a download"]
 fn real_spark_runs_in_both_modes_on_a_secured_cluster() {
     let mut cluster = Secured::begin();
     let [work, shared, home] = ["agent", "shared", "home"].map(|name| cluster.path(name));
@@ -174,6 +173,7 @@ fn real_spark_runs_in_both_modes_on_a_secured_cluster() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_quota_holds_is_explained_and_outlives_the_framework_and_the_master() {
     let mut cluster = Cluster::start(&["cpus:4;mem:1024"]);
     let (leader, _) = framework(&cluster, &["--leader-lease=4s"]);
@@ -229,6 +229,7 @@ fn a_quota_holds_is_explained_and_outlives_the_framework_and_the_master() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn rights_hold_for_spark_also_through_a_standby() {
     let mut cluster = Secured::begin();
     let token = cluster.token(&["token", "add", "program", "spark"]);

@@ -95,7 +95,8 @@ fn a_run_at_a_terminal_is_typed_to_and_exits_as_its_command_does() {
         }
     };
     // The first prompt too, though the shell was there before us.
-    sees(&mut ours, "# ");
+    let is_root = nix::unistd::geteuid().is_root();
+    sees(&mut ours, if is_root { "# " } else { "$ " });
     ours.write_all(b"stty size; echo $((40 + 2)); exit 5\n")
         .unwrap();
     sees(&mut ours, "24 100\r\n42\r\n");

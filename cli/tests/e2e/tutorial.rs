@@ -10,6 +10,7 @@ use crate::common::{self, Process, finish, folder, processes_in};
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 #[test]
+#[ignore = "needs user namespaces and iproute2"]
 fn the_quick_start_prints_what_the_readme_shows() {
     let readme = std::fs::read_to_string(format!("{ROOT}/README.md")).unwrap();
     let (_, rest) = readme.split_once("\n## Quick start\n").unwrap();
@@ -26,6 +27,7 @@ fn the_quick_start_prints_what_the_readme_shows() {
 }
 
 #[test]
+#[ignore = "needs user namespaces and iproute2"]
 fn the_tutorial_prints_what_it_shows() {
     let page = std::fs::read_to_string(format!("{ROOT}/docs/tutorial.md")).unwrap();
     let (_, rest) = page.split_once("```sh\n").unwrap();

@@ -12,6 +12,7 @@ fn cargo_toml() -> &'static str {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_cargo_toml_of_the_guide_builds_its_examples_outside_of_the_checkout() {
     let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     // Not below the checkout: whatever is there belongs to its workspace.

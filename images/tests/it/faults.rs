@@ -2,7 +2,6 @@
 //! mirrors. As root where a layer is unpacked.
 
 use std::collections::VecDeque;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
@@ -17,6 +16,8 @@ use http::{Request, Response, header};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
 use ring::digest::{SHA256, digest};
+
+use crate::require_root;
 
 /// What was asked: address, who asked, and from which byte.
 type Heard = Arc<Mutex<Vec<(String, Option<String>, Option<String>)>>>;
@@ -135,15 +136,10 @@ fn name() -> Name {
     "reg.example/app:1".parse().unwrap()
 }
 
-fn is_root() -> bool {
-    std::fs::metadata("/proc/self").unwrap().uid() == 0
-}
-
 #[tokio::test(start_paused = true)]
+#[ignore = "needs root"]
 async fn a_registry_that_asks_to_wait_is_waited_for() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
     let limits = Mutex::new(VecDeque::from([429, 503]));
     let special = move |_: &str, _: Option<&str>| {
@@ -178,10 +174,9 @@ async fn nobody_waits_for_hours() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_broken_transfer_goes_on_where_it_stopped() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
     let layer = Made::new().layer;
     let (digest, broken) = (hash(&layer), Mutex::new(false));
@@ -204,10 +199,9 @@ async fn a_broken_transfer_goes_on_where_it_stopped() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_token_is_bought_once_and_shown_to_the_registry_alone() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
     let config = folder.path().join("config.json");
     std::fs::write(
@@ -265,10 +259,9 @@ async fn a_token_is_bought_once_and_shown_to_the_registry_alone() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn mirrors_come_first_and_the_registry_has_the_last_word() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
     let special =
         |url: &str, _: Option<&str>| url.contains("empty.example").then(|| status(404, &[]));
@@ -289,10 +282,9 @@ async fn mirrors_come_first_and_the_registry_has_the_last_word() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn images_that_share_a_layer_and_come_at_once_bring_it_once() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
     let images = images(
         web(&heard, Box::new(|_, _| None)),
@@ -319,10 +311,9 @@ async fn images_that_share_a_layer_and_come_at_once_bring_it_once() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn many_who_ask_at_once_cause_one_pull() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
     let images = images(
         web(&heard, Box::new(|_, _| None)),
@@ -341,10 +332,9 @@ async fn many_who_ask_at_once_cause_one_pull() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_cached_private_image_needs_credentials_that_its_registry_accepts() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let (folder, heard) = (tempfile::tempdir().unwrap(), Heard::default());
     let web = web(
         &heard,
@@ -386,10 +376,9 @@ async fn a_cached_private_image_needs_credentials_that_its_registry_accepts() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_pulled_image_survives_sweeps_until_it_is_dropped() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let folder = tempfile::tempdir().unwrap();
     let web = web(&Heard::default(), Box::new(|_, _| None));
     let images = images(web, folder.path(), Registries::default());

@@ -4,3 +4,10 @@
 
 mod faults;
 mod registry;
+
+/// Fails a test that needs root and was started without it.
+#[track_caller]
+fn require_root() {
+    let uid = nix::unistd::geteuid();
+    assert!(uid.is_root(), "this test needs root, but runs as uid {uid}");
+}

@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -17,6 +17,8 @@ use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
+
+use crate::require_root;
 
 /// A registry on this machine, which ends with its test.
 struct Registry {
@@ -197,15 +199,10 @@ fn seen(images: &Images, layers: &[String], command: &str) -> String {
         .to_owned()
 }
 
-fn is_root() -> bool {
-    fs::metadata("/proc/self").unwrap().uid() == 0
-}
-
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, docker-registry, skopeo and umoci"]
 async fn an_image_is_here_as_its_makers_meant_it() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let registry = Registry::start("");
     registry.make();
     registry.push("app", "team/app:1", &[]);
@@ -268,10 +265,9 @@ skopeo copy --dest-tls-verify=false --dest-compress-format zstd --format oci dir
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, docker-registry, skopeo and umoci"]
 async fn of_several_platforms_this_one_comes_and_zstd_is_unpacked() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let registry = Registry::start("");
     registry.make();
     let address = format!("127.0.0.1:{}", registry.port);
@@ -295,10 +291,9 @@ async fn of_several_platforms_this_one_comes_and_zstd_is_unpacked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, docker-registry, skopeo and umoci"]
 async fn what_cannot_be_had_is_told_with_the_way_on() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     let registry = Registry::start("");
     registry.make();
     registry.push("app", "team/app:1", &[]);
@@ -352,10 +347,9 @@ fn largest(folder: &Path) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, docker-registry, skopeo and umoci"]
 async fn a_password_is_shown_to_who_asks_for_it() {
-    if !is_root() {
-        return;
-    }
+    require_root();
     // user `u`, password `p`, by bcrypt.
     let folder = tempfile::tempdir().unwrap();
     let htpasswd = folder.path().join("htpasswd");

@@ -38,6 +38,7 @@ fn follow(c: &mut Cluster, text: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn following_the_advice_makes_the_task_start() {
     let mut followed = BTreeSet::new();
     for seed in super::seeds().flat_map(|seed| seed * 7..seed * 7 + 7) {

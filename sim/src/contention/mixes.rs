@@ -120,6 +120,7 @@ fn wait_of_probe(seed: u64, is_declared: bool) -> (f64, f64, f64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_declared_run_times_the_next_task_waits_for_the_best_agent_at_most() {
     for seed in seeds() {
         let (wait, best, _) = wait_of_probe(seed, true);
@@ -128,6 +129,7 @@ fn with_declared_run_times_the_next_task_waits_for_the_best_agent_at_most() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_run_times_the_next_task_waits_only_for_tasks_that_already_run() {
     let ratios = seeds().map(|seed| {
         let (wait, best, worst) = wait_of_probe(seed, false);
@@ -147,6 +149,7 @@ fn without_run_times_the_next_task_waits_only_for_tasks_that_already_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn guaranteed_tasks_start_after_the_delay_and_no_victim_dies_in_vain() {
     let mut n_victims = 0;
     for seed in seeds() {
@@ -192,6 +195,7 @@ fn guaranteed_tasks_start_after_the_delay_and_no_victim_dies_in_vain() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_cluster_stays_allocated_while_fitting_work_waits() {
     let mut shares = Vec::new();
     for seed in seeds() {

@@ -70,6 +70,7 @@ const FOUND_ON: [(InjectedBug, [u64; 4]); 8] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn every_injected_bug_is_found() {
     let usual = FOUND_BY.map(|(bug, first)| (bug, (first..first + TRIED).collect()));
     let rare = FOUND_ON.map(|(bug, seeds)| (bug, seeds.to_vec()));

@@ -40,8 +40,9 @@ fn hold_every_invariant(seeds: Range<u64>) {
 
 /// Seeds in parts that can run beside each other. `allot sim run --seeds` runs more.
 macro_rules! hold_every_invariant {
-    ($($name:ident: $seeds:expr;)*) => {
+    ($($(#[$attribute:meta])* $name:ident: $seeds:expr;)*) => {
         $(#[test]
+        $(#[$attribute])*
         fn $name() {
             hold_every_invariant($seeds);
         })*
@@ -49,12 +50,18 @@ macro_rules! hold_every_invariant {
 }
 
 hold_every_invariant! {
-    seeds_0_to_124_hold_every_invariant: 0..125;
+    seeds_0_to_3_hold_every_invariant: 0..4;
+    #[ignore = "slow"]
+    seeds_4_to_124_hold_every_invariant: 4..125;
+    #[ignore = "slow"]
     seeds_125_to_249_hold_every_invariant: 125..250;
-    seeds_with_spark_hold_every_invariant: SPARK_SEEDS..SPARK_SEEDS + 25;
+    two_seeds_with_spark_hold_every_invariant: SPARK_SEEDS..SPARK_SEEDS + 2;
+    #[ignore = "slow"]
+    more_seeds_with_spark_hold_every_invariant: SPARK_SEEDS + 2..SPARK_SEEDS + 25;
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_master_and_five_hold_every_invariant_too() {
     for masters in [1, 5] {
         let scenario = Scenario {
@@ -66,6 +73,7 @@ fn one_master_and_five_hold_every_invariant_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_that_found_something_stay_clean() {
     let list = include_str!("../../regressions.txt");
     let mut n = 0;

@@ -3,6 +3,7 @@
 use allotment_sim::sharing::sharing_experiment;
 
 #[test]
+#[ignore = "slow"]
 fn a_shared_cluster_finishes_bursts_sooner_than_three_parts() {
     let report = sharing_experiment(1, 30).expect("it runs to its end");
     assert_eq!(

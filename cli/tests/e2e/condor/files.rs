@@ -107,6 +107,7 @@ echo '[ TransferSuccess = false; TransferError = "the box is shut" ]' > $4; exit
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn a_job_can_make_unix_sockets_in_its_temporary_folder() {
     let pool = Pool::start("cpus:1;mem:512");
     pool.script(

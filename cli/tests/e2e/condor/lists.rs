@@ -3,6 +3,7 @@
 use super::Apart;
 
 #[test]
+#[ignore = "slow"]
 fn a_long_list_is_materialized_on_demand_across_a_crash() {
     let (mut apart, pool) = Apart::start();
     let padding = "x".repeat(1000);

@@ -18,16 +18,19 @@ fn passes(modules: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs python3 and a download"]
 fn the_python_layer_answers_as_htcondors_bindings_do() {
     passes(&["test_scenario"]);
 }
 
 #[test]
+#[ignore = "needs python3 and a download"]
 fn snakemakes_htcondor_plugin_runs_a_workflow() {
     passes(&["test_snakemake"]);
 }
 
 #[test]
+#[ignore = "needs python3 and a download"]
 fn python_callers_keep_their_text_and_hear_of_bad_input() {
     passes(&["test_client", "test_enabling", "test_layer"]);
 }

@@ -1,7 +1,7 @@
 //! Several people at one queue that runs as root: `daemon` and `nobody`, whom every machine has.
 
 use super::Pool;
-use crate::common::{Ended, folder, text};
+use crate::common::{Ended, folder, require_root, text};
 use crate::secured::Secured;
 
 const JOB: &str = "executable = /usr/bin/id\narguments = -un\noutput = out\nlog = log\nqueue\n";
@@ -60,10 +60,9 @@ fn each_has_his_own(pool: &Pool, refusal: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn jobs_run_as_their_owners_and_reach_only_their_files() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    require_root();
     let pool = Pool::start("cpus:4;mem:2048");
     move_in(&pool);
     each_has_his_own(&pool, "his own jobs alone");
@@ -104,10 +103,9 @@ fn jobs_run_as_their_owners_and_reach_only_their_files() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn in_a_secured_cluster_the_queue_alone_is_open_to_its_users() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    require_root();
     let mut cluster = Secured::begin();
     let (work, data) = (cluster.path("agent"), cluster.path("batch"));
     let token = cluster.token(&["token", "add", "agent"]);

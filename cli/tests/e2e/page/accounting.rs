@@ -7,6 +7,7 @@ use super::user::User;
 use crate::common::curl;
 
 #[test]
+#[ignore = "needs Chromium and curl"]
 fn a_running_task_is_plotted_and_appears_in_the_usage_report() {
     let local = Local::start(&[]);
     local.add(&json!({ "id": "/web", "cmd": "sleep 1000", "cpus": 2, "mem": 2048 }));

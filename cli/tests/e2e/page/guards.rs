@@ -7,6 +7,7 @@ use crate::common::{curl, eventually, text};
 use crate::secured::Secured;
 
 #[test]
+#[ignore = "needs curl"]
 fn every_port_refuses_what_a_foreign_page_posts() {
     let mut local = Local::start(&[]);
     let spark = local.process.ready("spark");
@@ -27,6 +28,7 @@ fn every_port_refuses_what_a_foreign_page_posts() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn on_a_secured_cluster_each_visitor_has_his_own_rights_also_behind_the_master() {
     let mut cluster = Secured::begin();
     let token = cluster.token(&["token", "add", "agent"]);

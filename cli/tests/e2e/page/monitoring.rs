@@ -24,6 +24,7 @@ fn expressions(within: &Value) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs promtool and curl"]
 fn dashboards_and_alerts_are_promql_over_metrics_that_exist() {
     let local = Local::start(&[]);
     local
@@ -82,6 +83,7 @@ fn dashboards_and_alerts_are_promql_over_metrics_that_exist() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_trace_leads_from_a_submission_to_its_first_task() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let listener = runtime

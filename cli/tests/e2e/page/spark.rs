@@ -16,6 +16,7 @@ fn submit_driver(pods: &str, app: &str, script: &str) {
 }
 
 #[test]
+#[ignore = "needs Chromium and curl"]
 fn wait_returns_the_exit_status_also_after_a_kill_in_the_browser() {
     let mut local = Local::start(&[]);
     let pods = local.process.ready("spark") + "/api/v1/namespaces/default/pods";

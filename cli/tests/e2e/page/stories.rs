@@ -12,6 +12,7 @@ use crate::masters::Masters;
 const MARKUP: &str = "<img src=//127.0.0.1:9/ onerror=alert(1)>";
 
 #[test]
+#[ignore = "needs Chromium and curl"]
 fn a_user_deploys_breaks_understands_and_repairs_an_app() {
     let local = Local::start(&[]);
     let mut user = User::at(&local.master);
@@ -95,6 +96,7 @@ fn a_user_deploys_breaks_understands_and_repairs_an_app() {
 }
 
 #[test]
+#[ignore = "needs Chromium and curl"]
 fn an_operator_sees_why_things_wait_and_tries_a_quota_before_he_sets_it() {
     let local = Local::start(&[]);
     let sleeps = |id: &str, cpus: u32, instances: u32| json!({ "id": id, "cmd": "sleep 1000", "cpus": cpus, "mem": 1024, "instances": instances });
@@ -211,6 +213,7 @@ fn an_operator_sees_why_things_wait_and_tries_a_quota_before_he_sets_it() {
 }
 
 #[test]
+#[ignore = "needs Chromium and curl"]
 fn what_users_name_stays_text_and_a_foreign_page_changes_nothing() {
     let local = Local::start(&[]);
     let writes = format!("echo '{MARKUP}'; touch '<b>&\"'; sleep 1000");
@@ -258,6 +261,7 @@ fn what_users_name_stays_text_and_a_foreign_page_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs Chromium and curl"]
 fn the_page_follows_the_leader_and_keeps_what_it_knew_when_that_one_dies() {
     let mut masters = Masters::start();
     let first = masters.leader(None);

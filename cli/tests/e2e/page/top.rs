@@ -37,6 +37,7 @@ impl Drop for Tmux<'_> {
 }
 
 #[test]
+#[ignore = "needs tmux and curl"]
 fn keys_lead_into_a_task_its_log_and_a_shell_and_back() {
     let local = Local::start(&[]);
     let writes = r"printf '\033]2;taken\007\nserving\n'; echo warned >&2; sleep 1000";

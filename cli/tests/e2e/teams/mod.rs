@@ -37,7 +37,7 @@ impl Drop for Site {
 
 impl Site {
     fn start() -> Self {
-        assert!(nix::unistd::geteuid().is_root(), "this test needs root");
+        common::require_root();
         let mut cluster = Secured::begin();
         fs::set_permissions(cluster.path(""), Permissions::from_mode(0o755)).unwrap();
         // Other users may be unable to reach the build directory.

@@ -1,7 +1,7 @@
 //! HTCondor's own reader takes the event log of `scenarios.rs`.
 //!
 //! The reader comes with the Python package `htcondor`, installed once into a virtual environment
-//! under `target/`; that takes python3 with its venv module (`test.sh` installs both) and a way to
+//! under `target/`; that takes python3 with its venv module (`test.sh --full` installs both) and a way to
 //! the package index, and the test fails without them. `ALLOT_HTCONDOR_PYTHON` names an
 //! interpreter that has the package already.
 
@@ -32,7 +32,10 @@ fn python() -> PathBuf {
             .args(["-m", "venv"])
             .arg(&venv)
             .output();
-        succeeded("python3 -m venv (bash test.sh installs python3-venv)", made);
+        succeeded(
+            "python3 -m venv (bash test.sh --full installs python3-venv)",
+            made,
+        );
         let pip = ["-m", "pip", "install", "--quiet", READER];
         let got = Command::new(&python).args(pip).output();
         succeeded(&format!("pip install {READER}"), got);
@@ -48,6 +51,7 @@ fn succeeded(what: &str, ended: std::io::Result<Output>) {
 }
 
 #[test]
+#[ignore = "needs python3 and a download"]
 fn htcondors_reader_takes_our_event_log() {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let golden = std::fs::read_to_string(here.join("tests/event_log/golden.log")).unwrap();

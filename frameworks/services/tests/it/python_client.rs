@@ -1,8 +1,8 @@
 //! Marathon's widely used Python client (PyPI `marathon` 0.13.0) against the service.
 //!
 //! The client is installed into a virtual environment under `target/`, once; that takes python3
-//! with its venv module (`test.sh` installs both) and a way to the package index, and the test
-//! fails without them. Master real, agent scripted, as in `rest.rs`.
+//! with its venv module (`test.sh --full` installs both) and a way to the package index, and the test
+//! fails without them. Master real, agent scripted, as in `rest/`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -122,7 +122,10 @@ fn python() -> PathBuf {
             .args(["-m", "venv"])
             .arg(&venv)
             .output();
-        succeeded("python3 -m venv (bash test.sh installs python3-venv)", made);
+        succeeded(
+            "python3 -m venv (bash test.sh --full installs python3-venv)",
+            made,
+        );
         let pip = [
             "-m",
             "pip",
@@ -151,6 +154,7 @@ fn succeeded(what: &str, ended: std::io::Result<std::process::Output>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs python3 and a download"]
 async fn marathons_python_client_works() {
     let python = tokio::task::spawn_blocking(python).await.unwrap();
     let folder = tempfile::tempdir().unwrap();

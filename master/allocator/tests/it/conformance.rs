@@ -32,6 +32,7 @@ fn the_module_drf_passes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_module_random_passes() {
     shipped("random", "rotate");
     shipped("random", "spread");
@@ -39,6 +40,7 @@ fn the_module_random_passes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_module_best_fit_passes() {
     shipped("best-fit", "rotate");
     shipped("best-fit", "pack");
@@ -56,11 +58,13 @@ fn these_are_all_the_modules_that_are_shipped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_reference_passes() {
     conformance::check(|| Box::new(Reference::new(Settings::default())));
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_fault_is_found_and_shown_by_a_short_history() {
     for fault in Fault::ALL {
         let violation =

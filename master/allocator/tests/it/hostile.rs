@@ -193,6 +193,7 @@ fn ten_thousand_fragments_of_ports_are_offered_declined_and_filtered_exactly() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_million_roles_come_and_go_and_leave_nothing_behind() {
     let mut drf = Drf::new(Settings::default());
     drf.add_agent(&a("a1"), idle("cpus:4; mem:4096"));

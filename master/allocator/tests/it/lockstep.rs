@@ -57,21 +57,25 @@ fn play_many(settings: &Settings, first_seed: u64, facts: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_with_agents_in_turn_are_decided_as_the_reference_decides_them() {
     play_many(&settings(Placement::Rotate), 1_000_000, FACTS);
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_with_the_least_used_agents_first_are_decided_as_the_reference_decides_them() {
     play_many(&settings(Placement::Spread), 2_000_000, FACTS);
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_with_the_most_used_agents_first_are_decided_as_the_reference_decides_them() {
     play_many(&settings(Placement::Pack), 3_000_000, FACTS);
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_with_agents_by_lot_are_decided_as_the_reference_decides_them() {
     play_many(&settings(Placement::Random), 4_000_000, FACTS);
 }

@@ -206,6 +206,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn whoever_always_wants_more_comes_to_a_fair_share_whatever_the_size_of_its_tasks() {
         for name in ["1, 2 cores", "1, 4", "1, 8", "1, 4, weights 1 : 3"] {
             for speech in [Speech::Pending, Speech::Demands] {

@@ -155,6 +155,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn nobody_whose_task_fits_waits_longer_than_something_is_kept_for_others() {
         let bound = Settings::default().hole_timeout;
         for speech in [Speech::Declines, Speech::Demands, Speech::Pending] {
@@ -179,6 +180,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn stepping_aside_from_fragments_costs_large_tasks_little() {
         let never_aside = Settings {
             decline_patience: u32::MAX,

@@ -41,6 +41,7 @@ fn app_with_secret(id: &str, source: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs root and curl"]
 fn a_teams_app_keeps_its_persistent_volume() {
     let site = Site::start();
     let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 1}});
@@ -59,6 +60,7 @@ fn a_teams_app_keeps_its_persistent_volume() {
 }
 
 #[test]
+#[ignore = "needs root and curl"]
 fn secrets_are_encrypted_and_belong_to_their_team() {
     let site = Site::start();
     site.set_secret(OWNER, "/alpha/key", "stored-value\n").ok();
@@ -132,6 +134,7 @@ fn secrets_are_encrypted_and_belong_to_their_team() {
 }
 
 #[test]
+#[ignore = "needs root and curl"]
 fn apps_keep_to_their_teams_user_and_role() {
     let site = Site::start();
     let sleeper = |id: &str| json!({"id": id, "cmd": "pwd -P; echo done; sleep 1000"});
@@ -206,6 +209,7 @@ fn apps_keep_to_their_teams_user_and_role() {
 }
 
 #[test]
+#[ignore = "needs root and curl"]
 fn root_in_an_image_is_not_root_on_the_host() {
     let (site, image) = (Site::start(), crate::images::served());
     let private = site.cluster.path("root-only");
@@ -248,6 +252,7 @@ fn root_in_an_image_is_not_root_on_the_host() {
 }
 
 #[test]
+#[ignore = "needs root and curl"]
 fn jobs_and_runs_are_their_owners_and_count_for_the_team() {
     let site = Site::start();
     let script = "id -un; echo done; sleep 1000";
@@ -290,6 +295,7 @@ fn jobs_and_runs_are_their_owners_and_count_for_the_team() {
 }
 
 #[test]
+#[ignore = "needs root and curl"]
 fn removing_a_user_ends_every_stream_for_good_and_all_of_it_is_audited() {
     let site = Site::start();
     let chatter = "while :; do echo tick; sleep 0.1; done";

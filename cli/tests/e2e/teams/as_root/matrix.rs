@@ -218,6 +218,7 @@ async fn ask(
 }
 
 #[test]
+#[ignore = "needs root and curl"]
 fn every_row_holds_on_a_secured_cluster() {
     let mut site = Site::start();
     let token = site.cluster.token(&["token", "add", "program", "spark"]);
