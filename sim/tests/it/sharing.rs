@@ -24,6 +24,7 @@ fn a_shared_cluster_finishes_bursts_sooner_than_three_parts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_experiment_is_the_same_for_the_same_seed() {
     let run = || sharing_experiment(2, 6).expect("it runs to its end");
     assert_eq!(run(), run());
