@@ -94,7 +94,9 @@ fn a_new_framework_is_replicated_authenticated_and_explained() {
     };
 
     // The standby forwards in the caller's name, and the leader checks and audits.
-    assert_eq!(put("", "small", "cpus:0.1;mem:32").0, 401);
+    eventually("the certificate names the host", || {
+        (put("", "small", "cpus:0.1;mem:32").0 == 401).then_some(())
+    });
     let (status, denied) = put(&as_stranger, "small", "cpus:0.1;mem:32");
     assert!(status == 403 && denied.contains("run:keeper"), "{denied}");
     assert_eq!(put(&as_member, "small", "cpus:many").0, 400);

@@ -183,7 +183,7 @@ impl<S: Service> Process<S> {
     pub(super) fn set_blocked(&self, reason: &str) {
         let status = Status::Waiting(reason.to_owned());
         if self.status.send_replace(status.clone()) != status {
-            warn!(reason, "cannot lead or stand by yet");
+            warn!(reason, "waiting for a master or for the storage");
         }
     }
 }

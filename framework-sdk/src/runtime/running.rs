@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_client::enroll::{leader_known_to, renew};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tracing::error;
+use tracing::{error, warn};
 
 use super::config::{Config, StartError};
 use super::process::{Process, Status};
@@ -14,7 +15,7 @@ use super::routes::Routes;
 use super::service::Service;
 use super::storage::Storage;
 use super::{builtin, leadership};
-use crate::security::Incoming;
+use crate::security::{Credentials, Incoming};
 
 /// How long a clean stop waits for connections. Forwarded streams never end by themselves.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,6 +53,16 @@ pub async fn serve<S: Service>(
     let process = Arc::new(Process::new(service, config, advertised)?);
 
     let (stop, stopped) = watch::channel(false);
+    let credentials = process.config.credentials.clone();
+    if credentials.are_there() && credentials.hosts().is_empty() {
+        let (url, stopped) = (process.url.clone(), stopped.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                () = certify_host(&credentials, &url) => {}
+                () = stop_requested(stopped) => {}
+            }
+        });
+    }
     let router = builtin::add(S::routes(Routes::new(Arc::clone(&process)))).finish();
     let served = incoming.serve(router, Box::pin(stop_requested(stopped.clone())));
     let server = tokio::spawn(async move {
@@ -80,6 +91,25 @@ pub async fn serve<S: Service>(
         main: Some(main),
         server,
     })
+}
+
+/// Renews a certificate from `allot login`, which names no host, so that HTTPS clients accept it.
+async fn certify_host(credentials: &Credentials, url: &str) {
+    let uri = url.parse::<http::Uri>().unwrap_or_default();
+    let hosts = uri.host().into_iter().chain(["localhost", "127.0.0.1"]);
+    credentials.set_hosts(hosts.map(str::to_owned).collect());
+    let leader = loop {
+        match leader_known_to(credentials).await {
+            Ok(leader) => break leader,
+            Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
+        }
+    };
+    if let Err(reason) = renew(credentials, leader, credentials.hosts()).await {
+        warn!(
+            reason,
+            "cannot add this host to the certificate; HTTPS clients may reject it"
+        );
+    }
 }
 
 /// Sets the final status, also after a panic.
