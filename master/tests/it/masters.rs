@@ -339,7 +339,14 @@ async fn a_master_noted_as_a_learner_has_the_registry_and_votes_only_once_promot
         let change = allot::ChangeMastersRequest {
             change: Some(change),
         };
-        masters(&first).await.change(change).await.unwrap();
+        // On a busy machine, a promotion is rejected until the learner has caught up.
+        let changed = async {
+            while let Err(status) = masters(&first).await.change(change.clone()).await {
+                assert!(status.message().contains("has caught up"), "{status}");
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, changed).await.unwrap();
     };
     change(Change::Add(allot::AddMaster {
         address: listen.to_string(),
