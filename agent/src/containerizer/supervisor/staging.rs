@@ -56,6 +56,13 @@ impl Supervisor {
                         sandbox_login::adopt(image, &sandbox)?;
                     }
                 }
+                // A framework can tell by a startup file's timestamp which inputs the task changed.
+                let startup = launch.confinement.startup.as_ref();
+                if startup.is_some_and(|startup| !startup.files.is_empty())
+                    && launch.uris.iter().any(|uri| !uri.executable)
+                {
+                    crate::clock::next_file_time().await;
+                }
                 let mut provided = None;
                 if let Some(provisioner) = provisioner {
                     let fetched_by = user.on_host();
