@@ -78,6 +78,7 @@ fn containers_that_still_run_keep_their_network_and_others_leave_nothing() {
 }
 
 /// What another process does as an agent until it is killed; it says what it has done.
+#[expect(clippy::print_stdout, reason = "the test reads these lines")]
 fn be_an_agent(folder: &Path) {
     let settings = settings(folder);
     let runtime = tokio::runtime::Runtime::new().unwrap();

@@ -200,7 +200,8 @@ impl Startup {
                 return None;
             }
             let connected: nix::Result<()> = to(file);
-            Some(connected.unwrap_or_else(|_| done.fail(step, path, probed)))
+            connected.unwrap_or_else(|_| done.fail(step, path, probed));
+            Some(())
         };
         if let Some(path) = &self.stdin {
             connect(
