@@ -16,7 +16,7 @@ use allotment_proto::mesos::{TaskInfo, TaskState};
 use tonic::transport::Channel;
 
 use crate::support::{
-    self, AGENT, Cluster, FRAMEWORK, Master, Mode, config, program, shell, until,
+    self, AGENT, Cluster, FRAMEWORK, Master, Mode, config, needs_root, program, shell, until,
 };
 
 fn read_request(task: &str, path: &str, follow: bool) -> SandboxReadRequest {
@@ -153,14 +153,12 @@ async fn a_folder_or_port_in_use_is_refused_with_a_sentence() {
     c.agent.stop().await;
 }
 
+/// An agent that is not root runs images in a user namespace instead.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_does_not_fit_or_is_not_supported_is_refused_with_the_reason() {
+#[ignore = "needs root"]
+async fn an_image_is_refused_without_isolation() {
+    needs_root();
     let mut c = Cluster::start(Mode::Plain).await;
-    let mut large = program("large", &["true"]);
-    large.resources = allotment_proto::convert::resources_to_wire(
-        &"cpus:65; mem:64".parse().expect("resources"),
-        None,
-    );
     let mut image = program("image", &["true"]);
     image.container = Some(Box::new(allotment_proto::mesos::ContainerInfo {
         docker: Some(allotment_proto::mesos::container_info::DockerInfo {
@@ -170,19 +168,31 @@ async fn what_does_not_fit_or_is_not_supported_is_refused_with_the_reason() {
         }),
         ..Default::default()
     }));
+    c.master.launch(vec![image]).await;
+    let end = c.master.end("image").await;
+    assert_eq!(end.state(), TaskState::TaskFailed, "{end:?}");
+    assert!(end.message().contains("an image"), "{end:?}");
+    assert!(end.message().contains("--isolation"), "{end:?}");
+    c.agent.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_does_not_fit_or_is_not_supported_is_refused_with_the_reason() {
+    let mut c = Cluster::start(Mode::Plain).await;
+    let mut large = program("large", &["true"]);
+    large.resources = allotment_proto::convert::resources_to_wire(
+        &"cpus:65; mem:64".parse().expect("resources"),
+        None,
+    );
     let mut empty = program("empty", &["true"]);
     empty.command = None;
-    c.master.launch(vec![large, image, empty]).await;
+    c.master.launch(vec![large, empty]).await;
     let end = c.master.end("large").await;
     assert_eq!(end.state(), TaskState::TaskLost, "{end:?}");
     assert!(
         end.message().contains("cpus: asked 65, there is 64"),
         "{end:?}"
     );
-    let end = c.master.end("image").await;
-    assert_eq!(end.state(), TaskState::TaskFailed, "{end:?}");
-    assert!(end.message().contains("an image"), "{end:?}");
-    assert!(end.message().contains("--isolation"), "{end:?}");
     let end = c.master.end("empty").await;
     assert_eq!(end.state(), TaskState::TaskError, "{end:?}");
     assert_eq!(end.reason(), Reason::TaskInvalid);
