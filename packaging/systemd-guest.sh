@@ -126,6 +126,7 @@ finishes_the_long_job() {
 app_has_limits() {
     local group
     group=/sys/fs/cgroup$(sed -n 's/^0:://p' "/proc/$(app_pid)/cgroup")
+    [[ $group == /sys/fs/cgroup/allot-tasks.service/allotment/* ]]
     prints $((48 << 20)) cat "$group/memory.max"
     test "$(cat "$group/cpu.weight")" -lt 100
     test "$(cat "$group/pids.max")" -gt 0
@@ -211,7 +212,7 @@ removes() {
     apt-get --yes remove allot
     eventually nothing_runs
     test ! -e /usr/bin/allot
-    prints '' find /sys/fs/cgroup -path '/sys/fs/cgroup/allotment*/*' -type d
+    prints '' find /sys/fs/cgroup -path '/sys/fs/cgroup/*allotment*/*' -type d
     prints '' find /etc/systemd/system -type l -name 'allot-*'
     test -s /etc/allot/secret
     test -s /var/lib/allot/master/admin.pem
