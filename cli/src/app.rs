@@ -5,11 +5,10 @@
 //!
 //! - [`api`]: the way to the framework.
 //! - [`view`]: apps in lists and one by one.
-//! - [`compose`]: compose files as groups of apps; [`diff`]: what a change would do.
+//! - [`diff`]: what a change would do.
 //! - `import`, `pods`, `versions`, `logs`: what their names say.
 
 mod api;
-mod compose;
 mod diff;
 mod import;
 mod logs;

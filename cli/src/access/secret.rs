@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Cell, Row, Watch};
 
-pub(crate) const VALUE_MAX: usize = 64 * 1024;
+const VALUE_MAX: usize = 64 * 1024;
 
 /// Arguments of `allot secret`.
 #[derive(Debug, clap::Args)]

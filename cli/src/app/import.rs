@@ -1,12 +1,12 @@
 //! `allot app import`: creates or updates the group of a Compose file, and stores its secrets.
 
+use allotment_services::compose::{self, Imported};
 use allotment_services::core::id::resolve;
 use anyhow::Context as _;
 use hyper::Method;
 use serde_json::{Value, json};
 
 use super::api::{Api, group_path};
-use super::compose::{self, Imported};
 use super::{Change, bytes_of, done};
 use crate::access::secret;
 use crate::context::Context;

@@ -2,6 +2,7 @@
 //!
 //! - [`core`]: everything that is decided, pure: apps, versions, deployments, instances, offers,
 //!   backoff, health and the reasons why an app waits.
+//! - [`compose`]: Compose files as groups of apps, on the client's side.
 //! - [`Config`], [`start`], [`start_with`], [`Running`]: the process around it (HTTP, the session with the
 //!   master, the replicated store, probes, the clock).
 //!
@@ -9,6 +10,7 @@
 //! framework's name, so that another process can take over: several run, one leads, and the others
 //! pass on to it what they are asked.
 
+pub mod compose;
 pub mod config;
 pub mod core;
 

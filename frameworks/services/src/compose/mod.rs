@@ -24,33 +24,33 @@ mod variables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use allotment_services::core::json::BODY_LEN_MAX;
 use allotment_types::text;
 use serde_json::{Value, json};
 use serde_yaml_ng::Value as Yaml;
 
+use crate::core::json::BODY_LEN_MAX;
 use fields::{Fields, Notes};
 use variables::Variables;
 
 /// The result of a conversion.
 #[derive(Debug)]
-pub(super) struct Imported {
-    pub(super) group: Value,
+pub struct Imported {
+    pub group: Value,
     /// The values that the apps expect in the cluster's secret store, by path.
-    pub(super) secrets: BTreeMap<String, Vec<u8>>,
+    pub secrets: BTreeMap<String, Vec<u8>>,
     /// What differs from Docker Compose.
-    pub(super) notes: BTreeSet<String>,
+    pub notes: BTreeSet<String>,
 }
 
 /// What a file is read with.
 #[derive(Debug)]
-pub(super) struct Around<'a> {
+pub struct Around<'a> {
     /// The file's directory, which has `.env` and is the base of relative paths.
-    pub(super) folder: &'a Path,
+    pub folder: &'a Path,
     /// The caller's environment. It overrides `.env`.
-    pub(super) variables: Variables,
+    pub variables: BTreeMap<String, String>,
     /// Overrides the group's name.
-    pub(super) name: Option<&'a str>,
+    pub name: Option<&'a str>,
 }
 
 /// What the services of a file share.
@@ -68,7 +68,7 @@ struct Project<'a> {
 ///
 /// # Errors
 /// A message that names the key.
-pub(super) fn import(bytes: &[u8], around: &Around<'_>) -> Result<Imported, String> {
+pub fn import(bytes: &[u8], around: &Around<'_>) -> Result<Imported, String> {
     let notes = Notes::default();
     let mut file = parse(bytes)?;
     let mut variables = dotenv::project(around.folder, &around.variables, &notes)?;
@@ -194,7 +194,7 @@ fn enabled<'a>(
 }
 
 /// Rejects a group that exceeds the request limit. Anchors can make a small file that large.
-pub(super) fn check_len(group: &Value) -> Result<(), String> {
+pub fn check_len(group: &Value) -> Result<(), String> {
     let (len, n) = (
         group.to_string().len(),
         group["apps"].as_array().map_or(0, Vec::len),

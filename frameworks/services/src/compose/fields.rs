@@ -5,11 +5,10 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
+use std::time::Duration;
 
 use allotment_types::resources;
 use serde_json::{Map, Value};
-
-use crate::roles;
 
 /// The warnings of one conversion.
 #[derive(Debug, Default)]
@@ -140,7 +139,8 @@ impl<'a> Fields<'a> {
     /// A duration in seconds, rounded up.
     pub(super) fn seconds(&mut self, key: &str) -> Result<Option<u64>, String> {
         self.parsed(key, "a duration such as 1m30s", |text| {
-            let time = roles::duration(if text == "0" { "0s" } else { text }).ok()?;
+            let text = if text == "0" { "0s" } else { text };
+            let time = Duration::try_from(text.parse::<jiff::SignedDuration>().ok()?).ok()?;
             Some(time.as_secs() + u64::from(time.subsec_nanos() > 0))
         })
     }

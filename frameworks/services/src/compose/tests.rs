@@ -133,8 +133,7 @@ fn files_are_read_as_docker_compose_reads_them() {
         let ours = ours.unwrap_or_else(|error| panic!("{case}: {error}"));
         assert_same_values(&case, &ours.group, &answer);
         for app in ours.group["apps"].as_array().unwrap() {
-            let accepted =
-                allotment_services::core::parse::app(app, None, &allotment_types::Role::star());
+            let accepted = crate::core::parse::app(app, None, &allotment_types::Role::star());
             assert!(accepted.is_ok(), "{case}: {accepted:?}");
         }
         // The answer is itself a Compose file, with every value resolved and in its long form.
@@ -218,7 +217,7 @@ volumes: {data: }",
     assert_eq!(imported.secrets["/my-shop/secrets/token"], b"from-shell");
     for app in [db, web] {
         let role = allotment_types::Role::star();
-        let (_, warnings) = allotment_services::core::parse::app(app, None, &role).unwrap();
+        let (_, warnings) = crate::core::parse::app(app, None, &role).unwrap();
         assert!(warnings.is_empty(), "{warnings:?}");
     }
 }

@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 use super::fields::{Fields, Notes};
 use super::service::Service;
 use super::{Project, label};
-use crate::access::secret::VALUE_MAX;
+
+/// The largest secret that the master stores, in bytes.
+const VALUE_MAX: usize = 64 * 1024;
 
 /// The size of a persistent volume, for which Compose has no key.
 const VOLUME_MIB: u64 = 1024;
