@@ -14,6 +14,8 @@
 
 use std::process::ExitCode;
 
+use allotment_batch::client;
+
 use crate::output;
 
 /// Errors that have an exit code of their own; every other error exits with 1.
@@ -37,6 +39,15 @@ impl Failure {
             Self::Usage(_) => 2,
             Self::NotFound(_) => 3,
             Self::Unreachable(_) => 4,
+        }
+    }
+}
+
+impl From<client::Failure> for Failure {
+    fn from(failure: client::Failure) -> Self {
+        match failure {
+            client::Failure::Usage(text) => Self::Usage(text),
+            client::Failure::NotFound(text) => Self::NotFound(text),
         }
     }
 }
@@ -73,8 +84,16 @@ pub(crate) fn is_closed_pipe(error: &anyhow::Error) -> bool {
 }
 
 fn code_of(error: &anyhow::Error) -> u8 {
-    let failure = error.chain().find_map(|e| e.downcast_ref::<Failure>());
-    failure.map_or(1, Failure::code)
+    let failure = error.chain().find_map(|cause| {
+        let of_batch = || {
+            cause
+                .downcast_ref::<client::Failure>()
+                .cloned()
+                .map(Failure::from)
+        };
+        cause.downcast_ref::<Failure>().cloned().or_else(of_batch)
+    });
+    failure.as_ref().map_or(1, Failure::code)
 }
 
 /// Prints the error chain as one line on stderr and says which code to exit with.

@@ -2,29 +2,27 @@
 //!
 //! - [`submit`]: submit files and single commands, read on this side.
 //! - [`account`]: who uses the queue. [`dag`]: graphs of jobs.
-//! - [`spool`]: files to and from a queue on another machine.
 //! - [`list`]: clusters, jobs and the history.
 //! - [`follow`]: waiting for jobs and reading what they write.
+//! - `host`: the connection and the terminal that the batch crate's commands are given.
 
-pub(crate) mod account;
-pub(crate) mod dag;
+mod account;
+mod dag;
 mod follow;
+mod host;
 mod list;
-pub(crate) mod spool;
-pub(crate) mod submit;
+mod submit;
 
 use std::process::ExitCode;
 
-use allotment_proto::allot::batch_client::BatchClient;
+use allotment_batch::client::parse;
 use allotment_proto::allot::{EditJobsRequest, JobActionRequest, JobId, JobSelection};
-use tonic::metadata::BinaryMetadataValue;
-use tonic::service::interceptor::{InterceptedService, Interceptor};
-use tonic::transport::Channel;
 
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Watch};
-use crate::rpc::{self, Peer};
+
+pub(crate) use host::{Terminal, connect};
 
 /// Arguments of `allot job`.
 #[derive(Debug, clap::Args)]
@@ -132,47 +130,6 @@ struct Act {
     reason: Option<String>,
 }
 
-/// Says with each call which Unix user makes it.
-#[derive(Debug, Clone)]
-pub(crate) struct AsUser(BinaryMetadataValue);
-
-impl Interceptor for AsUser {
-    fn call(
-        &mut self,
-        mut request: tonic::Request<()>,
-    ) -> Result<tonic::Request<()>, tonic::Status> {
-        request
-            .metadata_mut()
-            .insert_bin(allotment_batch::USER_HEADER, self.0.clone());
-        Ok(request)
-    }
-}
-
-pub(crate) type Client = BatchClient<InterceptedService<Channel, AsUser>>;
-
-/// A client of the batch framework, and where it is.
-#[derive(Debug)]
-pub(crate) struct Batch {
-    pub(crate) client: Client,
-    pub(crate) url: String,
-}
-
-impl Batch {
-    pub(crate) async fn connect(ctx: &Context) -> anyhow::Result<Self> {
-        let url = ctx.batch_url().await?;
-        let channel = rpc::connect(Peer::Batch, &url).await?;
-        let user = BinaryMetadataValue::from_bytes(crate::roles::user().as_bytes());
-        let client = BatchClient::with_interceptor(channel, AsUser(user))
-            .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX)
-            .max_encoding_message_size(allotment_proto::MESSAGE_LEN_MAX);
-        Ok(Self { client, url })
-    }
-
-    pub(crate) fn refused(&self, status: &tonic::Status) -> anyhow::Error {
-        rpc::refused(Peer::Batch, &self.url, status)
-    }
-}
-
 /// Runs the command.
 pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     match args.command {
@@ -213,7 +170,7 @@ async fn change(ctx: &Context, change: Change, act: Act) -> anyhow::Result<ExitC
         reason: act.reason,
         ..JobActionRequest::default()
     };
-    let mut batch = Batch::connect(ctx).await?;
+    let mut batch = connect(ctx).await?;
     let (answer, done, otherwise) = match change {
         Change::Remove => (batch.client.remove_jobs(request).await, "removed", ""),
         Change::Hold => (
@@ -248,7 +205,7 @@ async fn edit(ctx: &Context, words: Vec<String>) -> anyhow::Result<ExitCode> {
         selection: selection(&jobs)?,
         changes: changes.map_err(Failure::Usage)?,
     };
-    let mut batch = Batch::connect(ctx).await?;
+    let mut batch = connect(ctx).await?;
     let answer = batch.client.edit_jobs(request).await;
     let answer = answer.map_err(|s| batch.refused(&s))?.into_inner();
     let mut line = format!("{} job(s) changed", answer.changed);
@@ -269,44 +226,4 @@ fn selection(given: &[String]) -> anyhow::Result<JobSelection> {
         }
     }
     Ok(selection)
-}
-
-/// `12` is a cluster, `12.3` one of its jobs.
-///
-/// # Errors
-/// [`Failure::Usage`]: it is neither.
-pub(crate) fn parse(text: &str) -> Result<(u32, Option<u32>), Failure> {
-    let wrong = || {
-        Failure::Usage(format!(
-            "{text:?} names no job; give a cluster such as 12 or a job such as 12.3"
-        ))
-    };
-    let number = |text: &str| text.parse::<u32>().map_err(|_| wrong());
-    match text.split_once('.') {
-        Some((cluster, proc)) => Ok((number(cluster)?, Some(number(proc)?))),
-        None => Ok((number(text)?, None)),
-    }
-}
-
-/// One job; of a cluster, its first.
-pub(crate) fn one(text: &str) -> Result<JobId, Failure> {
-    let (cluster, proc) = parse(text)?;
-    Ok(JobId {
-        cluster,
-        proc: proc.unwrap_or(0),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::parse;
-
-    #[test]
-    fn a_job_is_a_cluster_and_a_number() {
-        assert_eq!(parse("12").unwrap(), (12, None));
-        assert_eq!(parse("12.3").unwrap(), (12, Some(3)));
-        for wrong in ["", "x", "1.", ".2", "1.2.3", "-1", "4294967296"] {
-            assert!(parse(wrong).is_err(), "{wrong}");
-        }
-    }
 }

@@ -8,7 +8,6 @@ use anyhow::{Context as _, ensure};
 use super::batch::cluster_of;
 use super::service;
 use super::story::{Story, pause};
-use crate::job::Batch;
 use crate::view;
 
 const JOB_CPUS: f64 = 0.5;
@@ -78,7 +77,7 @@ async fn count_waiting(story: &Story) -> anyhow::Result<usize> {
         states: vec!["idle".to_owned()],
         ..Default::default()
     };
-    let mut batch = Batch::connect(&story.ctx).await?;
+    let mut batch = crate::job::connect(&story.ctx).await?;
     Ok(batch.client.list_jobs(request).await?.get_ref().jobs.len())
 }
 

@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
-use allotment_proto::allot::{AccountView, ListAccountsRequest, SetAccountRequest};
+use allotment_batch::client::account::{all, set};
+use allotment_proto::allot::{AccountView, SetAccountRequest};
 
-use super::Batch;
+use super::connect;
 use crate::context::Context;
 use crate::output::{self, Cell, Row};
 
@@ -29,23 +30,8 @@ pub(super) struct Args {
     surplus: Option<bool>,
 }
 
-/// All accounts, the one with the best priority first.
-pub(crate) async fn all(batch: &mut Batch) -> anyhow::Result<Vec<AccountView>> {
-    let answer = batch.client.list_accounts(ListAccountsRequest {}).await;
-    let answer = answer.map_err(|s| batch.refused(&s))?.into_inner();
-    let mut accounts = answer.accounts;
-    accounts.sort_by(|a, b| a.priority.total_cmp(&b.priority));
-    Ok(accounts)
-}
-
-pub(crate) async fn set(batch: &mut Batch, request: SetAccountRequest) -> anyhow::Result<()> {
-    let answer = batch.client.set_account(request).await;
-    answer.map_err(|s| batch.refused(&s))?;
-    Ok(())
-}
-
 pub(super) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
-    let mut batch = Batch::connect(ctx).await?;
+    let mut batch = connect(ctx).await?;
     let changes = args.factor.is_some() || args.quota.is_some() || args.surplus.is_some();
     if let Some(name) = args.name.clone().filter(|_| changes) {
         let request = SetAccountRequest {

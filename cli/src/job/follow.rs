@@ -3,9 +3,10 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use allotment_batch::client::{Batch, one};
 use allotment_proto::allot::{JobSelection, ListJobsRequest, ReadJobLogRequest, WaitJobsRequest};
 
-use super::{Batch, one, selection};
+use super::{connect, selection};
 use crate::context::Context;
 use crate::output;
 
@@ -16,7 +17,7 @@ pub(super) async fn wait(ctx: &Context, jobs: &[String]) -> anyhow::Result<ExitC
     let request = WaitJobsRequest {
         selection: selection(jobs)?,
     };
-    let mut batch = Batch::connect(ctx).await?;
+    let mut batch = connect(ctx).await?;
     until_ended(&mut batch, request).await
 }
 
@@ -114,7 +115,7 @@ pub(super) async fn logs(
         stderr,
         follow,
     };
-    let mut batch = Batch::connect(ctx).await?;
+    let mut batch = connect(ctx).await?;
     let answer = batch.client.read_job_log(request).await;
     let mut chunks = answer.map_err(|s| batch.refused(&s))?.into_inner();
     while let Some(chunk) = chunks.message().await.map_err(|s| batch.refused(&s))? {

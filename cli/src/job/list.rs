@@ -2,13 +2,14 @@
 
 use std::process::ExitCode;
 
+use allotment_batch::client::one;
 use allotment_proto::allot::{
     JobClusterView, JobView, ListClustersRequest, ListHistoryRequest, ListJobsRequest,
     ShowJobRequest,
 };
 use serde::Serialize;
 
-use super::{Batch, one, selection};
+use super::{connect, selection};
 use crate::context::Context;
 use crate::output::{self, Cell, Row, Tone, Watch};
 
@@ -29,7 +30,7 @@ pub(super) struct List {
 }
 
 pub(super) async fn list(ctx: &Context, args: List) -> anyhow::Result<ExitCode> {
-    let mut batch = Batch::connect(ctx).await?;
+    let mut batch = connect(ctx).await?;
     if args.jobs.is_empty() && !args.all && args.state.is_empty() {
         output::listing(ctx.output, args.watch, async || {
             let answer = batch.client.list_clusters(ListClustersRequest {}).await;
@@ -70,7 +71,7 @@ pub(super) async fn history(
     limit: u32,
     watch: Watch,
 ) -> anyhow::Result<ExitCode> {
-    let mut batch = Batch::connect(ctx).await?;
+    let mut batch = connect(ctx).await?;
     let chosen = selection(jobs)?;
     let chosen = (!jobs.is_empty()).then_some(chosen);
     output::listing(ctx.output, watch, async || {
@@ -97,7 +98,7 @@ pub(super) async fn history(
 
 pub(super) async fn show(ctx: &Context, job: &str) -> anyhow::Result<ExitCode> {
     let request = ShowJobRequest { job: one(job)? };
-    let mut batch = Batch::connect(ctx).await?;
+    let mut batch = connect(ctx).await?;
     let answer = batch.client.show_job(request).await;
     let job = answer.map_err(|s| batch.refused(&s))?.into_inner();
     let or_dash = |text: &str| Cell::from(if text.is_empty() { "-" } else { text });

@@ -1,6 +1,7 @@
 //! The batch framework: HTCondor's submit files over a durable queue.
 //!
 //! - [`submit`]: submit files, on the submitting side.
+//! - [`client`]: the typed client. [`condor`]: HTCondor's commands, on top of it.
 //! - [`core`]: the queue as a pure state machine.
 //! - [`dag`]: graphs of jobs, as DAGMan has them.
 //! - [`store`]: what is durable, and the event logs.
@@ -8,6 +9,8 @@
 //! - `edge`: the process around the queue, from [`start`] on: gRPC, HTTP and output transfer.
 //! - `owner`: files with the rights of a job's owner; [`pieces`]: files to and from submitters elsewhere.
 
+pub mod client;
+pub mod condor;
 pub mod config;
 pub mod core;
 pub mod dag;

@@ -5,11 +5,13 @@
 //!   them is all there is to recovery.
 //! - [`config`]: DAGMan's settings.
 //! - [`rescue`]: what a graph that failed leaves for its next run.
+//! - [`runner`]: runs a graph as a client of the queue.
 
 pub mod config;
 pub mod manager;
 pub mod read;
 pub mod rescue;
+pub mod runner;
 
 use std::collections::BTreeMap;
 

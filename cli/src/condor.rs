@@ -1,0 +1,143 @@
+//! The commands of HTCondor: this program, under their names.
+//!
+//! [`allotment_batch::condor`] implements them. This file installs them and gives them the cluster.
+
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use allotment_batch::condor::{self, Addresses, Connector, Pool, TOOLS, Tool};
+use allotment_proto::allot::AgentView;
+use allotment_security::Credentials;
+use anyhow::Context as _;
+use futures_util::FutureExt as _;
+use futures_util::future::LocalBoxFuture;
+use tonic::transport::Channel;
+
+use crate::context::{Connection, Context};
+use crate::exit::Failure;
+use crate::job::Terminal;
+use crate::output;
+use crate::rpc::{self, Peer};
+
+/// The command that this process was started as.
+pub(crate) fn called(program: Option<OsString>) -> Option<Tool> {
+    let program = PathBuf::from(program?);
+    let name = program.file_name()?.to_str()?;
+    let found = TOOLS.iter().find(|(known, _)| *known == name);
+    found.map(|(_, tool)| *tool)
+}
+
+/// Arguments of `allot install-condor`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Install {
+    /// Install the commands in this directory, which should be in your PATH
+    dir: PathBuf,
+}
+
+/// Runs `allot install-condor`.
+pub(crate) fn install(args: &Install) -> anyhow::Result<ExitCode> {
+    let program = std::env::current_exe().context("cannot tell where this program is")?;
+    crate::roles::make_folder(&args.dir)?;
+    let dir = std::fs::canonicalize(&args.dir)?;
+    for (name, _) in TOOLS {
+        let link = dir.join(name);
+        let is_ours = std::fs::read_link(&link).is_ok();
+        if link.exists() && !is_ours {
+            let text = format!(
+                "{} is there already and no link; name another folder, or remove it",
+                link.display()
+            );
+            return Err(Failure::Usage(text).into());
+        }
+        if is_ours {
+            std::fs::remove_file(&link)?;
+        }
+        std::os::unix::fs::symlink(&program, &link)
+            .with_context(|| format!("cannot make {}", link.display()))?;
+    }
+    output::line(&format!(
+        "{} commands are in {}; `export PATH={}:$PATH` makes them yours",
+        TOOLS.len(),
+        dir.display(),
+        dir.display()
+    ))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs the command that this process was started as.
+pub(crate) async fn run(tool: Tool) -> ExitCode {
+    let arguments = std::env::args().skip(1).collect();
+    match condor::run(tool, arguments, &Environment, &Terminal).await {
+        Ok(code) => code,
+        Err(error) if crate::exit::is_closed_pipe(&error) => ExitCode::SUCCESS,
+        Err(error) => {
+            output::error_bytes(
+                format!("ERROR: {}\n", output::lines(&format!("{error:#}"))).as_bytes(),
+            );
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Takes from environment variables what a command's options leave open.
+struct Environment;
+
+impl Connector for Environment {
+    fn pool(&self, addresses: Addresses) -> anyhow::Result<Box<dyn Pool>> {
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        Ok(Box::new(Context::of_person(Connection {
+            master: addresses.master.or_else(|| variable("ALLOT_MASTER")),
+            services: None,
+            batch: addresses.batch.or_else(|| variable("ALLOT_BATCH")),
+            credentials: std::env::var_os("ALLOT_CREDENTIALS"),
+            output: output::Format::Table,
+        })?))
+    }
+
+    fn job_channel<'a>(
+        &self,
+        url: &'a str,
+        credentials: Credentials,
+    ) -> LocalBoxFuture<'a, anyhow::Result<Channel>> {
+        credentials.use_for_process();
+        async move { Ok(rpc::connect(Peer::Batch, url).await?) }.boxed_local()
+    }
+}
+
+impl Pool for Context {
+    fn masters(&self) -> &[String] {
+        &self.masters
+    }
+
+    fn queue_url(&self) -> LocalBoxFuture<'_, anyhow::Result<String>> {
+        async { Ok(self.batch_url().await?) }.boxed_local()
+    }
+
+    fn agents(&self) -> LocalBoxFuture<'_, anyhow::Result<Vec<AgentView>>> {
+        crate::node::agents(self).boxed_local()
+    }
+
+    fn enter(&self, task: &str, rest: &[String]) -> anyhow::Error {
+        let mut command = match std::env::current_exe() {
+            Ok(program) => std::process::Command::new(program),
+            Err(error) => return error.into(),
+        };
+        command.arg0("allot");
+        command.args(["task", "exec", "--interactive"]);
+        if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+            command.arg("--tty");
+        }
+        command.args([task, "--"]);
+        if rest.is_empty() {
+            command.arg("/bin/sh");
+        } else {
+            command.args(rest);
+        }
+        if !self.master.is_empty() {
+            command.env("ALLOT_MASTER", &self.master);
+        }
+        command.exec().into()
+    }
+}

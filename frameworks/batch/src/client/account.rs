@@ -1,0 +1,21 @@
+//! Fair-share accounts.
+
+use allotment_proto::allot::{AccountView, ListAccountsRequest, SetAccountRequest};
+
+use super::Batch;
+
+/// All accounts, the one with the best priority first.
+pub async fn all(batch: &mut Batch) -> anyhow::Result<Vec<AccountView>> {
+    let answer = batch.client.list_accounts(ListAccountsRequest {}).await;
+    let answer = answer.map_err(|s| batch.refused(&s))?.into_inner();
+    let mut accounts = answer.accounts;
+    accounts.sort_by(|a, b| a.priority.total_cmp(&b.priority));
+    Ok(accounts)
+}
+
+/// Changes an account.
+pub async fn set(batch: &mut Batch, request: SetAccountRequest) -> anyhow::Result<()> {
+    let answer = batch.client.set_account(request).await;
+    answer.map_err(|s| batch.refused(&s))?;
+    Ok(())
+}

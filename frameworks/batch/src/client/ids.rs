@@ -1,0 +1,45 @@
+//! Job ids as people write them.
+
+use allotment_proto::allot::JobId;
+
+use super::Failure;
+
+/// `12` is a cluster, `12.3` one of its jobs.
+///
+/// # Errors
+/// [`Failure::Usage`]: it is neither.
+pub fn parse(text: &str) -> Result<(u32, Option<u32>), Failure> {
+    let wrong = || {
+        Failure::Usage(format!(
+            "{text:?} names no job; give a cluster such as 12 or a job such as 12.3"
+        ))
+    };
+    let number = |text: &str| text.parse::<u32>().map_err(|_| wrong());
+    match text.split_once('.') {
+        Some((cluster, proc)) => Ok((number(cluster)?, Some(number(proc)?))),
+        None => Ok((number(text)?, None)),
+    }
+}
+
+/// One job; of a cluster, its first.
+pub fn one(text: &str) -> Result<JobId, Failure> {
+    let (cluster, proc) = parse(text)?;
+    Ok(JobId {
+        cluster,
+        proc: proc.unwrap_or(0),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse;
+
+    #[test]
+    fn a_job_is_a_cluster_and_a_number() {
+        assert_eq!(parse("12").unwrap(), (12, None));
+        assert_eq!(parse("12.3").unwrap(), (12, Some(3)));
+        for wrong in ["", "x", "1.", ".2", "1.2.3", "-1", "4294967296"] {
+            assert!(parse(wrong).is_err(), "{wrong}");
+        }
+    }
+}

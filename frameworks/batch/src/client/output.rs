@@ -1,0 +1,46 @@
+//! Where commands print. The caller owns the terminal.
+
+/// What a line means, which decides its colour.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tone {
+    Plain,
+    Good,
+    Busy,
+    Bad,
+}
+
+/// A command's stdout and stderr. A write to stdout can fail, and then the command stops.
+pub trait Output: Send + Sync {
+    /// Writes bytes to stdout and flushes it.
+    fn bytes(&self, what: &[u8]) -> anyhow::Result<()>;
+    /// Writes bytes to stderr.
+    fn error_bytes(&self, what: &[u8]);
+    /// Prints a note on stderr.
+    fn note(&self, what: &str);
+    /// Prints an error that does not stop the command on stderr.
+    fn complain(&self, what: &str);
+    /// Text from other users as one line that is safe to print on a terminal.
+    fn readable(&self, text: &str) -> String;
+    /// `text` in the colour of `tone`, if `colours` is true.
+    fn paint(&self, text: &str, tone: Tone, colours: bool) -> String;
+    /// Whether stdout is a terminal.
+    fn is_terminal(&self) -> bool;
+    /// Whether stdout shows colours.
+    fn colours_on_stdout(&self) -> bool;
+
+    /// Prints text on stdout.
+    fn text(&self, what: &str) -> anyhow::Result<()> {
+        self.bytes(what.as_bytes())
+    }
+
+    /// Prints one line on stdout.
+    fn line(&self, what: &str) -> anyhow::Result<()> {
+        self.text(&format!("{what}\n"))
+    }
+
+    /// As [`Self::readable`], for text of several lines.
+    fn lines(&self, text: &str) -> String {
+        let lines: Vec<_> = text.split('\n').map(|line| self.readable(line)).collect();
+        lines.join("\n")
+    }
+}

@@ -1,0 +1,146 @@
+//! Files to and from a queue that does not see this machine's.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use allotment_proto::allot::{
+    ClusterSubmission, FilePiece, JobId, ShowJobRequest, SpoolFilesRequest,
+};
+use anyhow::Context as _;
+
+use super::Batch;
+use crate::core::{job::n_nodes, kept};
+use crate::pieces::{self, PIECE, Pieces};
+use crate::submit::spec;
+use crate::table::ROWS_FILE;
+
+/// The most pieces of one call; each may cost the queue a write to its disk.
+const PIECES_MAX: usize = 200;
+
+/// All that the jobs of a cluster read here.
+fn inputs(cluster: &ClusterSubmission) -> BTreeSet<String> {
+    let mut paths = BTreeSet::new();
+    for run in &cluster.procs {
+        let job = spec::of_proc(&cluster.template, run.changes.as_ref(), 0);
+        for node in (0..).take_while(|node| u64::from(*node) < n_nodes(&job).unwrap_or(1)) {
+            paths.extend(kept::inputs(&mut spec::of_node(job.clone(), node)).map(std::mem::take));
+        }
+    }
+    paths
+}
+
+/// Sends the inputs of a cluster that has its number, and says so in it.
+pub(super) async fn send(batch: &mut Batch, cluster: &mut ClusterSubmission) -> anyhow::Result<()> {
+    let spool = cluster.cluster().to_string();
+    let mut all = inputs(cluster).into_iter().flat_map(|path| {
+        Pieces::new(&path, &path)
+            .map(move |piece| piece.with_context(|| format!("cannot read {path}")))
+    });
+    loop {
+        let (mut pieces, mut bytes) = (Vec::new(), 0);
+        while bytes < 4 * PIECE
+            && pieces.len() < PIECES_MAX
+            && let Some(piece) = all.next().transpose()?
+        {
+            bytes += piece.data().len();
+            pieces.push(piece);
+        }
+        if pieces.is_empty() {
+            break;
+        }
+        let request = SpoolFilesRequest {
+            spool: spool.clone(),
+            pieces,
+        };
+        batch
+            .client
+            .spool_files(request)
+            .await
+            .map_err(|s| batch.refused(&s))?;
+    }
+    cluster.template.spool = Some(spool);
+    Ok(())
+}
+
+/// Sends the rows of a cluster's large job tables ahead, because they may not fit in a message.
+pub(super) async fn send_rows(
+    batch: &mut Batch,
+    cluster: &mut ClusterSubmission,
+) -> anyhow::Result<()> {
+    const PIECES_PER_CALL: usize = 4;
+    let id = cluster.cluster();
+    for table in &mut cluster.tables {
+        let Some(rows) = table.rows.take_if(|rows| rows.len() > PIECE / 4) else {
+            continue;
+        };
+        let spool = table.spool.insert(format!("rows{id}x{}", table.first));
+        // A short piece ends the file, even an empty one.
+        let piece = |offset: usize| FilePiece {
+            path: ROWS_FILE.to_owned(),
+            mode: 0o600,
+            offset: Some(offset as u64),
+            data: Some(rows.slice(offset..rows.len().min(offset + PIECE))),
+            ..FilePiece::default()
+        };
+        let pieces: Vec<FilePiece> = (0..=rows.len()).step_by(PIECE).map(piece).collect();
+        for pieces in pieces.chunks(PIECES_PER_CALL) {
+            let request = SpoolFilesRequest {
+                spool: spool.clone(),
+                pieces: pieces.to_vec(),
+            };
+            let sent = batch.client.spool_files(request).await;
+            sent.map_err(|status| batch.refused(&status))?;
+        }
+    }
+    Ok(())
+}
+
+/// Brings what a job left to the places that its submit file names; the refusal, when it is another's.
+pub(crate) async fn fetch(batch: &mut Batch, job: JobId) -> anyhow::Result<Option<tonic::Status>> {
+    let mut pieces = match batch.client.fetch_output(ShowJobRequest { job }).await {
+        Err(status) if status.code() == tonic::Code::PermissionDenied => return Ok(Some(status)),
+        answer => answer.map_err(|s| batch.refused(&s))?.into_inner(),
+    };
+    while let Some(piece) = pieces.message().await.map_err(|s| batch.refused(&s))? {
+        put(&piece, job).with_context(|| format!("cannot write {}", piece.path))?;
+    }
+    Ok(None)
+}
+
+fn put(piece: &FilePiece, job: JobId) -> io::Result<()> {
+    let path = Path::new(&piece.path);
+    if piece.folder() {
+        return std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(piece.mode & 0o777 | 0o700)
+            .create(path);
+    }
+    if piece.events() {
+        let mut log = std::fs::File::options()
+            .read(true)
+            .append(true)
+            .create(true)
+            .open(path)?;
+        let mut there = Vec::new();
+        log.read_to_end(&mut there)?;
+        let is_there =
+            String::from_utf8_lossy(&there).contains(&*String::from_utf8_lossy(piece.data()));
+        return if is_there {
+            Ok(())
+        } else {
+            log.write_all(piece.data())
+        };
+    }
+    // Links and devices stay what they are.
+    let place = path.canonicalize().unwrap_or_else(|_| PathBuf::from(path));
+    if place.exists() && !place.is_file() {
+        return std::fs::write(place, piece.data());
+    }
+    let beside = place.with_file_name(format!(".{}.{}.part", job.cluster, job.proc));
+    if pieces::write(piece, &beside)? {
+        std::fs::rename(beside, place)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,192 @@
+//! Submit files: read and checked here, as `condor_submit` does, and then sent to the queue.
+
+use std::io::Read as _;
+use std::path::Path;
+
+use allotment_proto::allot::{
+    ClusterSubmission, JobSpec, JobVariable, ReserveClustersRequest, SubmitJobsRequest,
+    SubmittedCluster,
+};
+use anyhow::Context as _;
+use prost::Message as _;
+
+use super::{Batch, Failure, user};
+use crate::submit::{self, Form, Machine, Submission, SubmitError};
+
+/// Submits the jobs of a file after a first look at it: only then the number of its clusters is known,
+/// and their ids matter to `$(ClusterId)`.
+pub async fn submitted(
+    batch: &mut Batch,
+    source: &Source,
+    first_look: Submission,
+) -> anyhow::Result<Vec<SubmittedCluster>> {
+    let count = u32::try_from(first_look.clusters.len()).unwrap_or(u32::MAX);
+    drop(first_look);
+    let reserved = batch
+        .client
+        .reserve_clusters(ReserveClustersRequest { count })
+        .await
+        .map_err(|s| batch.refused(&s))?;
+    let reserved = reserved.into_inner();
+    // Spooling needs the input files of each job.
+    let form = if reserved.takes_tables() && !source.spools {
+        Form::Tables
+    } else {
+        Form::Changes
+    };
+    let mut submission = expand(source, reserved.first, form)?;
+    for cluster in &mut submission.clusters {
+        if source.is_factory && !submit::spec::is_late(&cluster.template) {
+            cluster.template.max_running = Some(i32::MAX.cast_unsigned());
+        }
+        super::spool::send_rows(batch, cluster).await?;
+    }
+    if source.grows {
+        submission
+            .clusters
+            .iter_mut()
+            .for_each(|cluster| let_grow(&mut cluster.template));
+    }
+    if source.spools {
+        for cluster in &mut submission.clusters {
+            super::spool::send(batch, cluster).await?;
+        }
+    }
+    send(batch, submission.clusters).await
+}
+
+/// Programs such as Parsl ask for no memory, as many pools let jobs take more than that.
+pub(crate) fn let_grow(spec: &mut JobSpec) {
+    const RETRY: &str = "RetryRequestMemory";
+    let mut policies = spec.policies.iter().flat_map(|list| &list.items);
+    if spec.memory_mib.is_none()
+        && spec.requests.is_none()
+        && !policies.any(|one| one.name.starts_with(RETRY))
+    {
+        spec.policies
+            .get_or_insert_default()
+            .items
+            .push(JobVariable {
+                name: RETRY.to_owned(),
+                value: "1024".to_owned(),
+            });
+    }
+}
+
+/// The jobs of a submit file, in clusters that are numbered from `first`.
+pub fn expand(source: &Source, first: u32, form: Form) -> anyhow::Result<Submission> {
+    submit::expand_as(
+        form,
+        &source.text,
+        &source.name,
+        &user(),
+        first,
+        &source.machine,
+    )
+    .map_err(|error| Failure::Usage(mistakes(&source.name, &error)).into())
+}
+
+/// Submits clusters, all or none.
+pub async fn send(
+    batch: &mut Batch,
+    clusters: Vec<ClusterSubmission>,
+) -> anyhow::Result<Vec<SubmittedCluster>> {
+    let request = SubmitJobsRequest { clusters };
+    let (size, max) = (request.encoded_len(), allotment_proto::MESSAGE_LEN_MAX);
+    if size > max {
+        let text = format!(
+            "the jobs take {size} bytes to describe, and at most {max} can be submitted at once; \
+             split the file"
+        );
+        return Err(Failure::Usage(text).into());
+    }
+    let answer = batch.client.submit_jobs(request).await;
+    Ok(answer.map_err(|s| batch.refused(&s))?.into_inner().clusters)
+}
+
+/// A submit file.
+#[derive(Debug)]
+pub struct Source {
+    pub(crate) text: String,
+    /// Its path, for messages.
+    pub name: String,
+    /// Its files are sent to the queue.
+    pub(crate) spools: bool,
+    /// Jobs that say nothing of memory get a second try with more.
+    pub(crate) grows: bool,
+    /// Its jobs are materialized late even without a limit.
+    pub(crate) is_factory: bool,
+    /// Its relative paths start in the current folder, as `condor_submit` has it.
+    machine: Machine,
+}
+
+impl Source {
+    /// Reads a file; `-` is stdin.
+    pub fn read(file: &Path) -> anyhow::Result<Self> {
+        let folder = std::env::current_dir().context("cannot tell the current folder")?;
+        let limit = submit::TEXT_MAX as u64 + 1;
+        let mut bytes = Vec::new();
+        if file == Path::new("-") {
+            std::io::stdin()
+                .lock()
+                .take(limit)
+                .read_to_end(&mut bytes)
+                .context("cannot read stdin")?;
+        } else {
+            let opened = std::fs::File::open(file);
+            let read = opened.and_then(|opened| opened.take(limit).read_to_end(&mut bytes));
+            read.map_err(|error| {
+                Failure::Usage(format!("cannot read {}: {error}", file.display()))
+            })?;
+        }
+        let name = file.to_string_lossy().into_owned();
+        let text = allotment_types::text::decode_with_comments(&bytes, "#")
+            .map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
+        Ok(Self {
+            text: text.into_owned(),
+            spools: false,
+            grows: false,
+            name,
+            is_factory: false,
+            machine: Machine::new(folder, jiff::Timestamp::now()),
+        })
+    }
+}
+
+/// All that is wrong with a file, a line each.
+fn mistakes(name: &str, error: &SubmitError) -> String {
+    if error.more.is_empty() {
+        return format!("{name}, {error}");
+    }
+    let n = error.more.len() + 1;
+    let lines = error.to_string().replace('\n', "\n  ");
+    format!("{name} has {n} mistakes:\n  {lines}")
+}
+
+/// A submit file with lines before it, and others before its first `queue`; with one at its end where
+/// it has none and `queues` says so.
+pub(crate) fn assembled(
+    before: &[String],
+    text: &str,
+    appended: &[String],
+    queues: bool,
+) -> String {
+    let begins_queue = |line: &str| {
+        let word = line.split(|c: char| c.is_whitespace() || c == '(').next();
+        word.is_some_and(|word| word.eq_ignore_ascii_case("queue"))
+    };
+    let mut lines: Vec<&str> = before.iter().map(String::as_str).collect();
+    let mut waiting = Some(appended);
+    for line in text.lines() {
+        if begins_queue(line.trim_start()) {
+            lines.extend(waiting.take().into_iter().flatten().map(String::as_str));
+        }
+        lines.push(line);
+    }
+    let has_queue = waiting.is_none();
+    lines.extend(waiting.into_iter().flatten().map(String::as_str));
+    if queues && !has_queue {
+        lines.push("queue");
+    }
+    lines.join("\n") + "\n"
+}

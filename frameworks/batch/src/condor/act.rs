@@ -1,0 +1,417 @@
+//! `condor_rm`, `condor_hold`, `condor_release`, `condor_vacate_job`, `condor_prio`, `condor_qedit`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+
+use allotment_classads::Ad;
+use allotment_proto::allot::{
+    EditJobsRequest, JobActionRequest, JobActionResponse, JobId, JobSelection, JobSpec,
+    JobVariable, JobVariables,
+};
+
+use super::chosen::{Chosen, last_end, left, pages};
+use super::words::{Takes, Words};
+use super::{Pool, Tool};
+use crate::client::{Batch, Failure, Output, parse};
+use crate::submit::edit;
+
+/// What they take.
+pub(super) const OPTIONS: &[(&str, Takes)] = &[
+    ("all", Takes::Nothing),
+    ("constraint", Takes::Words(1)),
+    ("reason", Takes::Words(1)),
+    ("subcode", Takes::Words(1)),
+    ("forcex", Takes::Nothing),
+    ("fast", Takes::Nothing),
+    ("p", Takes::Words(1)),
+    ("owner", Takes::Words(1)),
+];
+
+/// What is done, in the words that programs look for: "marked for removal", and "find/remove".
+fn words_for(tool: Tool) -> (&'static str, &'static str, &'static str) {
+    match tool {
+        Tool::Remove => (
+            "marked for removal",
+            "have been marked for removal",
+            "remove",
+        ),
+        Tool::Hold => ("held", "have been held", "hold"),
+        Tool::Release => ("released", "have been released", "release"),
+        Tool::Vacate => ("vacated", "have been vacated", "vacate"),
+        _ => ("changed", "have been changed", "change"),
+    }
+}
+
+pub(super) async fn run(
+    ctx: &dyn Pool,
+    output: &dyn Output,
+    tool: Tool,
+    words: &Words,
+) -> anyhow::Result<ExitCode> {
+    for (option, only) in [
+        ("fast", Tool::Vacate),
+        ("subcode", Tool::Hold),
+        ("p", Tool::Prio),
+    ] {
+        if words.has(option) && tool != only {
+            return Err(Failure::Usage(format!("this command has no option -{option}")).into());
+        }
+    }
+    if let Some(owner) = words.value("owner") {
+        let text = format!("-owner is not supported; use -constraint 'Owner == \"{owner}\"'");
+        return Err(Failure::Usage(text).into());
+    }
+    let mut names = BTreeSet::new();
+    let changes = match tool {
+        Tool::Prio => Some(priority(words)?),
+        Tool::Qedit => {
+            let items = attributes(words)?;
+            names.extend(items.iter().map(|item| item.name.clone()));
+            let changes = JobSpec {
+                attributes: Some(JobVariables { items }),
+                ..JobSpec::default()
+            };
+            Some(edit::interpreted(changes).map_err(Failure::Usage)?)
+        }
+        _ => None,
+    };
+    let rest: Vec<String> = match (tool, &changes) {
+        (Tool::Prio, _) => words
+            .rest
+            .iter()
+            .filter(|word| !word.starts_with(['+', '-']))
+            .cloned()
+            .collect(),
+        (Tool::Qedit, _) => words.rest.iter().take(1).cloned().collect(),
+        _ => words.rest.clone(),
+    };
+    let mut batch = ctx.connect().await?;
+    let mut act = Act {
+        tool,
+        changes,
+        names,
+        reason: Some(reason(tool, words)),
+        all_done: true,
+        is_relative: tool == Tool::Prio && !words.has("p"),
+        is_forced: words.has("forcex"),
+        is_fast: words.has("fast"),
+        subcode: words.number("subcode")?.map(u32::try_from).transpose()?,
+    };
+    if words.has("constraint") || words.has("all") {
+        let constraint = words.value("constraint").map(str::to_owned);
+        let selection = if constraint.is_some() {
+            let mut chosen = Chosen::of(words, false)?;
+            if tool == Tool::Qedit {
+                // Its other words are attributes and values.
+                (chosen.selection, chosen.owners) = (None, Vec::new());
+            }
+            matching(&mut batch, tool, chosen).await?
+        } else {
+            JobSelection {
+                all: Some(true),
+                ..JobSelection::default()
+            }
+        };
+        let whose = constraint.map_or_else(
+            || "All jobs".to_owned(),
+            |said| format!("All jobs matching constraint ({said})"),
+        );
+        act.on(&mut batch, output, selection, &whose).await?;
+        return Ok(act.code());
+    }
+    if rest.is_empty() {
+        let text = "name jobs, as 12 or 12.3, or give -constraint or -all";
+        return Err(Failure::Usage(text.to_owned()).into());
+    }
+    for word in &rest {
+        let mut selection = JobSelection::default();
+        let whose = match parse(word) {
+            Ok((cluster, None)) => {
+                selection.clusters.push(cluster);
+                format!("All jobs in cluster {cluster}")
+            }
+            Ok((cluster, Some(proc))) => {
+                selection.jobs.push(JobId { cluster, proc });
+                format!("Job {cluster}.{proc}")
+            }
+            Err(_) => {
+                selection = owned(&mut batch, tool, word).await?;
+                format!("All jobs of user \"{word}\"")
+            }
+        };
+        act.on(&mut batch, output, selection, &whose).await?;
+    }
+    Ok(act.code())
+}
+
+/// The reason as HTCondor records it.
+fn reason(tool: Tool, words: &Words) -> String {
+    let via = match tool {
+        Tool::Hold => "via condor_hold",
+        Tool::Release => "via condor_release",
+        Tool::Vacate => "via condor_vacate_job",
+        _ => "via condor_rm",
+    };
+    let reason = words.value("reason").unwrap_or(via);
+    format!("{reason} (by user {})", crate::client::user())
+}
+
+struct Act {
+    tool: Tool,
+    changes: Option<JobSpec>,
+    /// The attributes that `condor_qedit` sets.
+    names: BTreeSet<String>,
+    reason: Option<String>,
+    all_done: bool,
+    is_forced: bool,
+    is_fast: bool,
+    subcode: Option<u32>,
+    /// `condor_prio +5`.
+    is_relative: bool,
+}
+
+impl Act {
+    fn code(&self) -> ExitCode {
+        if self.all_done {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        }
+    }
+
+    async fn on(
+        &mut self,
+        batch: &mut Batch,
+        output: &dyn Output,
+        selection: JobSelection,
+        whose: &str,
+    ) -> anyhow::Result<()> {
+        let (one, many, verb) = match self.tool {
+            Tool::Vacate if self.is_fast => {
+                ("fast-vacated", "have been fast-vacated", "fast-vacate")
+            }
+            tool => words_for(tool),
+        };
+        let is_one = whose.starts_with("Job ");
+        let fails = |whose: &str| match whose.strip_prefix("All jobs") {
+            Some(rest) => format!("Couldn't find/{verb} all jobs{rest}\n"),
+            None => format!("{whose} not found\n"),
+        };
+        let ask = |selection| JobActionRequest {
+            selection,
+            reason: self.reason.clone(),
+            hold_subcode: self.subcode,
+            fast: Some(self.is_fast),
+        };
+        let is_nothing = selection == JobSelection::default();
+        let answer = match (&self.changes, self.tool) {
+            _ if is_nothing => Ok(tonic::Response::new(JobActionResponse::default())),
+            (Some(changes), _) if self.is_relative => {
+                let changed = raise(batch, selection.clone(), changes.priority())
+                    .await?
+                    .into();
+                Ok(tonic::Response::new(JobActionResponse {
+                    changed,
+                    unchanged: 0,
+                }))
+            }
+            (Some(changes), _) => {
+                let changes = changes.clone();
+                let request = EditJobsRequest {
+                    selection: selection.clone(),
+                    changes,
+                };
+                batch.client.edit_jobs(request).await
+            }
+            (None, Tool::Remove) => batch.client.remove_jobs(ask(selection.clone())).await,
+            (None, Tool::Hold) => batch.client.hold_jobs(ask(selection.clone())).await,
+            (None, Tool::Release) => batch.client.release_jobs(ask(selection.clone())).await,
+            (None, _) => batch.client.vacate_jobs(ask(selection.clone())).await,
+        };
+        let mut matched = 0;
+        let done = match answer {
+            Ok(answer) => {
+                let answer = answer.into_inner();
+                matched = answer.changed + answer.unchanged;
+                // Whatever was so already is as it should be.
+                answer.changed > 0 || (self.changes.is_some() && answer.unchanged > 0)
+            }
+            // A removed job is gone at once, so nothing is left to force.
+            Err(status) if status.code() == tonic::Code::NotFound => {
+                self.is_forced && last_end(batch, selection).await?.is_some()
+            }
+            Err(status) => return Err(batch.refused(&status)),
+        };
+        if !done {
+            self.all_done = false;
+            output.error_bytes(fails(whose).as_bytes());
+            return Ok(());
+        }
+        if matches!(self.tool, Tool::Qedit | Tool::Prio) {
+            return self.names.iter().try_for_each(|name| {
+                output.line(&format!(
+                    "Set attribute \"{name}\" for {matched} matching jobs."
+                ))
+            });
+        }
+        output.line(&format!("{whose} {}", if is_one { one } else { many }))
+    }
+}
+
+async fn matching(
+    batch: &mut Batch,
+    tool: Tool,
+    mut chosen: Chosen,
+) -> anyhow::Result<JobSelection> {
+    chosen.narrow(None);
+    let mut selection = JobSelection::default();
+    if tool == Tool::Remove {
+        let left = left(batch, &chosen).await?;
+        selection.jobs.extend(left.iter().map(|(job, _)| JobId {
+            cluster: job.cluster,
+            proc: job.proc,
+        }));
+    }
+    let request = allotment_proto::allot::ListClustersRequest {};
+    let answer = batch.client.list_clusters(request).await;
+    let clusters = answer.map_err(|s| batch.refused(&s))?.into_inner().clusters;
+    let factories = clusters.iter().filter(|it| it.unmaterialized() > 0);
+    let factories: BTreeSet<u32> = factories.map(|it| it.cluster).collect();
+    let mut whole = BTreeSet::new();
+    pages(batch, &chosen, |jobs| {
+        for (job, ad) in jobs {
+            if factories.contains(&job.cluster) && chosen.takes(&job, &cluster_ad(&ad)) {
+                whole.insert(job.cluster);
+            } else {
+                selection.jobs.push(JobId {
+                    cluster: job.cluster,
+                    proc: job.proc,
+                });
+            }
+        }
+        Ok(true)
+    })
+    .await?;
+    selection.clusters.extend(whole);
+    Ok(selection)
+}
+
+/// What all jobs of a cluster have in common. A constraint that this satisfies also means the jobs
+/// that are not materialized yet.
+fn cluster_ad(job: &Ad) -> Ad {
+    const SHARED: [&str; 6] = [
+        "ClusterId",
+        "DAGManJobId",
+        "JobBatchName",
+        "Owner",
+        "QDate",
+        "User",
+    ];
+    let mut ad = Ad::default();
+    for name in SHARED {
+        if let Some(value) = job.get(name) {
+            ad.insert(name, value.clone());
+        }
+    }
+    ad
+}
+
+async fn owned(batch: &mut Batch, tool: Tool, owner: &str) -> anyhow::Result<JobSelection> {
+    let request = allotment_proto::allot::ListClustersRequest {};
+    let answer = batch.client.list_clusters(request).await;
+    let clusters = answer.map_err(|s| batch.refused(&s))?.into_inner().clusters;
+    let own = clusters.iter().filter(|cluster| cluster.owner == owner);
+    let mut own: BTreeSet<u32> = own.map(|cluster| cluster.cluster).collect();
+    if tool == Tool::Remove {
+        let left = left(batch, &Chosen::of(&Words::default(), false)?).await?;
+        own.extend(
+            left.iter()
+                .filter(|(job, _)| job.owner == owner)
+                .map(|(job, _)| job.cluster),
+        );
+    }
+    Ok(JobSelection {
+        clusters: own.into_iter().collect(),
+        ..JobSelection::default()
+    })
+}
+
+/// Adds to the priority of each job.
+async fn raise(batch: &mut Batch, selection: JobSelection, by: i32) -> anyhow::Result<bool> {
+    let mut chosen = Chosen::of(&Words::default(), false)?;
+    chosen.selection = Some(selection);
+    chosen.narrow(None);
+    let mut raised: BTreeMap<i32, JobSelection> = BTreeMap::new();
+    pages(batch, &chosen, |jobs| {
+        for (job, _) in jobs {
+            raised
+                .entry(job.priority.saturating_add(by))
+                .or_default()
+                .jobs
+                .push(JobId {
+                    cluster: job.cluster,
+                    proc: job.proc,
+                });
+        }
+        Ok(true)
+    })
+    .await?;
+    let is_any = !raised.is_empty();
+    for (priority, selection) in raised {
+        let changes = JobSpec {
+            priority: Some(priority),
+            ..JobSpec::default()
+        };
+        batch
+            .client
+            .edit_jobs(EditJobsRequest { selection, changes })
+            .await
+            .map_err(|s| batch.refused(&s))?;
+    }
+    Ok(is_any)
+}
+
+/// `condor_prio -p 5 12`, and `condor_prio +5 12` of old.
+fn priority(words: &Words) -> Result<JobSpec, Failure> {
+    let said = words.value("p").or_else(|| {
+        let mut rest = words.rest.iter().map(String::as_str);
+        rest.find(|word| word.starts_with(['+', '-']))
+    });
+    let priority = said.and_then(|said| said.trim_start_matches('+').parse().ok());
+    let wrong =
+        || Failure::Usage("give a priority with -p, as in condor_prio -p 5 12.3".to_owned());
+    Ok(JobSpec {
+        priority: Some(priority.ok_or_else(wrong)?),
+        ..JobSpec::default()
+    })
+}
+
+/// `condor_qedit 12.3 RequestMemory 2048 Stage '"two"'`.
+fn attributes(words: &Words) -> Result<Vec<JobVariable>, Failure> {
+    let named = usize::from(!words.has("constraint"));
+    let rest = words.rest.get(named..).unwrap_or_default();
+    let mut pairs: Vec<(String, String)> = Vec::new();
+    let mut rest = rest.iter();
+    while let Some(word) = rest.next() {
+        match word
+            .split_once('=')
+            .filter(|(name, _)| !name.trim().is_empty())
+        {
+            Some((name, value)) => pairs.push((name.trim().to_owned(), value.trim().to_owned())),
+            None => {
+                let value = rest.next().ok_or_else(|| {
+                    Failure::Usage(format!(
+                        "{word} needs a value, as in condor_qedit 12.3 {word} 5"
+                    ))
+                })?;
+                pairs.push((word.clone(), value.clone()));
+            }
+        }
+    }
+    if pairs.is_empty() {
+        let text = "name an attribute and its value, as in condor_qedit 12.3 RequestMemory 2048";
+        return Err(Failure::Usage(text.to_owned()));
+    }
+    let item = |(name, value)| JobVariable { name, value };
+    Ok(pairs.into_iter().map(item).collect())
+}

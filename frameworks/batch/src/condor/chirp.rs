@@ -1,0 +1,166 @@
+//! `condor_chirp`: a running job reads and sets its attributes, logs, and copies files.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::process::ExitCode;
+
+use allotment_proto::allot::batch_client::BatchClient;
+use allotment_proto::allot::chirp_request::Operation;
+use allotment_proto::allot::{ChirpFile, ChirpRequest, JobVariable};
+use allotment_security::Credentials;
+use allotment_security::credentials::Material;
+use anyhow::{Context as _, bail};
+use tonic::transport::Channel;
+
+use super::Connector;
+use crate::client::Output;
+use crate::core::chirp::is_open;
+use crate::pieces::PIECE;
+use crate::{CHIRP_CA_VARIABLE, CHIRP_VARIABLE};
+
+const USAGE: &str = "usage: condor_chirp COMMAND, one of
+  fetch REMOTE_FILE LOCAL_FILE
+  put [-mode LETTERS] [-perm OCTAL] LOCAL_FILE REMOTE_FILE
+  remove REMOTE_FILE
+  get_job_attr[_delayed] NAME
+  set_job_attr[_delayed] NAME EXPRESSION
+  ulog TEXT";
+
+/// The job's connection to its queue.
+struct Queue {
+    client: BatchClient<Channel>,
+    task_id: String,
+    token: String,
+}
+
+impl Queue {
+    async fn connect(connector: &dyn Connector) -> anyhow::Result<Self> {
+        let value = std::env::var(CHIRP_VARIABLE).unwrap_or_default();
+        let [url, task_id, token] = value.split(' ').collect::<Vec<_>>()[..] else {
+            bail!("{CHIRP_VARIABLE} is not set; condor_chirp works only inside a job");
+        };
+        // The job's token is all that it shows, whatever credentials its user has.
+        let credentials = match std::env::var(CHIRP_CA_VARIABLE) {
+            Ok(pem) => Credentials::new(Material::from_pem(&pem)?)?,
+            Err(_) => Credentials::none(),
+        };
+        Ok(Self {
+            client: BatchClient::new(connector.job_channel(url, credentials).await?),
+            task_id: task_id.to_owned(),
+            token: token.to_owned(),
+        })
+    }
+
+    async fn ask(&mut self, operation: Operation) -> anyhow::Result<Vec<u8>> {
+        let request = ChirpRequest {
+            task_id: self.task_id.clone(),
+            token: self.token.clone(),
+            operation: Some(operation),
+        };
+        match self.client.chirp(request).await {
+            Ok(response) => Ok(response.get_ref().data().to_vec()),
+            Err(status) => bail!("{}", status.message()),
+        }
+    }
+
+    async fn fetch(&mut self, remote: &str, local: &str) -> anyhow::Result<()> {
+        let mut part = ChirpFile {
+            path: remote.to_owned(),
+            ..ChirpFile::default()
+        };
+        let mut data = self.ask(Operation::Read(part.clone())).await?;
+        let mut file: Box<dyn Write + Send> = match local {
+            "-" => Box::new(io::stdout()),
+            _ => Box::new(File::create(local).with_context(|| format!("cannot write {local}"))?),
+        };
+        while !data.is_empty() {
+            file.write_all(&data)?;
+            part.offset = Some(part.offset() + data.len() as u64);
+            data = self.ask(Operation::Read(part.clone())).await?;
+        }
+        Ok(file.flush()?)
+    }
+
+    async fn put(&mut self, mut words: &[&str]) -> anyhow::Result<()> {
+        let (mut flags, mut mode) = ("cwt".to_owned(), None);
+        let (local, remote) = loop {
+            words = match words {
+                ["-mode", letters, rest @ ..] => {
+                    (*letters).clone_into(&mut flags);
+                    rest
+                }
+                ["-perm", octal, rest @ ..] => {
+                    let parsed = u32::from_str_radix(octal, 8);
+                    mode = Some(parsed.with_context(|| format!("-perm {octal} is not octal"))?);
+                    rest
+                }
+                [local, remote] => break (*local, *remote),
+                _ => bail!("{USAGE}"),
+            };
+        };
+        let mut file: Box<dyn Read + Send> = match local {
+            "-" => Box::new(io::stdin()),
+            _ => Box::new(File::open(local).with_context(|| format!("cannot read {local}"))?),
+        };
+        for offset in (0..).step_by(PIECE) {
+            let mut data = Vec::new();
+            let length = (&mut file).take(PIECE as u64).read_to_end(&mut data)?;
+            let part = ChirpFile {
+                path: remote.to_owned(),
+                offset: Some(offset),
+                data: Some(data.into()),
+                flags: Some(flags.clone()),
+                mode,
+            };
+            self.ask(Operation::Write(part)).await?;
+            if length < PIECE {
+                break;
+            }
+            flags.retain(|letter| letter == 'a');
+        }
+        Ok(())
+    }
+}
+
+/// Runs the command with its arguments, which are not options of the usual kind.
+pub(super) async fn run(
+    connector: &dyn Connector,
+    output: &dyn Output,
+    arguments: &[String],
+) -> anyhow::Result<ExitCode> {
+    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let operation = match words[..] {
+        ["-h" | "-help" | "--help"] => return output.line(USAGE).map(|()| ExitCode::SUCCESS),
+        ["fetch", remote, local] => {
+            Queue::connect(connector)
+                .await?
+                .fetch(remote, local)
+                .await?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        ["put", ref rest @ ..] => {
+            Queue::connect(connector).await?.put(rest).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        ["remove", remote] => Operation::Remove(remote.to_owned()),
+        ["ulog", text] => Operation::Log(text.to_owned()),
+        ["get_job_attr" | "get_job_attr_delayed", name] => Operation::GetAttribute(name.to_owned()),
+        ["set_job_attr_delayed", name, _] if !is_open(name) => {
+            bail!("the name of a delayed attribute must start with Chirp, and {name} does not")
+        }
+        ["set_job_attr" | "set_job_attr_delayed", name, value] => {
+            Operation::SetAttribute(JobVariable {
+                name: name.to_owned(),
+                value: value.to_owned(),
+            })
+        }
+        _ => bail!("{USAGE}"),
+    };
+    let prints = matches!(operation, Operation::GetAttribute(_));
+    let mut value = Queue::connect(connector).await?.ask(operation).await?;
+    if prints {
+        value.push(b'\n');
+        output.bytes(&value)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,296 @@
+//! Which jobs a command means, and as much of their ads as it looks at.
+
+use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_proto::allot::{
+    JobClusterView, JobId, JobSelection, JobView, ListHistoryRequest, ListJobsRequest,
+};
+use jiff::Timestamp;
+
+use super::print::{self, Printer};
+use super::words::Words;
+use crate::client::{Batch, parse, user};
+use crate::core::job_ad;
+
+/// Which jobs are meant.
+#[derive(Debug)]
+pub(super) struct Chosen {
+    pub(super) selection: Option<JobSelection>,
+    pub(super) owners: Vec<String>,
+    pub(super) constraint: Option<Expression>,
+    pub(super) now: i64,
+    /// Nothing was named, so the user's own jobs are meant.
+    pub(super) is_own_by_default: bool,
+    /// None: any.
+    states: Vec<String>,
+    /// The attributes that are looked at; `None`: all.
+    names: Option<Vec<String>>,
+}
+
+impl Chosen {
+    /// Numbers and owners among the words, and `-constraint`; without any of them one's own, where
+    /// `own` says so.
+    pub(super) fn of(words: &Words, own: bool) -> anyhow::Result<Self> {
+        let mut selection = JobSelection::default();
+        let mut owners: Vec<String> = words
+            .all("submitter")
+            .flat_map(|(_, taken)| taken.first().cloned())
+            .collect();
+        for word in &words.rest {
+            match parse(word) {
+                Ok((cluster, None)) => selection.clusters.push(cluster),
+                Ok((cluster, Some(proc))) => selection.jobs.push(JobId { cluster, proc }),
+                Err(_) => owners.push(word.clone()),
+            }
+        }
+        let mut constraint = print::constraint(words)?;
+        if own && !owners.is_empty() && selection != JobSelection::default() {
+            let union = union(
+                &std::mem::take(&mut selection),
+                &std::mem::take(&mut owners),
+            );
+            let rest = constraint.map_or_else(|| "true".to_owned(), |rest| rest.to_string());
+            constraint = Some(print::expression(&format!("({union}) && ({rest})"))?);
+        }
+        let named = selection != JobSelection::default();
+        let everybody = ["allusers", "all", "global"]
+            .iter()
+            .any(|word| words.has(word));
+        let is_own_by_default =
+            own && !named && owners.is_empty() && constraint.is_none() && !everybody;
+        if is_own_by_default {
+            owners.push(user());
+        }
+        let states = [
+            ("hold", "held"),
+            ("held", "held"),
+            ("run", "running"),
+            ("running", "running"),
+            ("idle", "idle"),
+        ]
+        .into_iter();
+        Ok(Self {
+            states: states
+                .filter(|(word, _)| words.has(word))
+                .map(|(_, state)| state.to_owned())
+                .collect(),
+            is_own_by_default,
+            names: None,
+            selection: named.then_some(selection),
+            owners,
+            constraint,
+            now: Timestamp::now().as_second(),
+        })
+    }
+
+    /// Leaves out of ads what neither the constraint nor this printer looks at.
+    pub(super) fn narrow(&mut self, printer: Option<&Printer>) {
+        let printed = printer.map_or_else(|| Some(Vec::new()), Printer::names);
+        self.names = printed
+            .zip(print::names(&self.constraint))
+            .map(|(a, b)| [a, b].concat());
+    }
+
+    /// Keeps the attributes that these expressions look at, after [`Self::narrow`].
+    pub(super) fn keep_attributes_of(&mut self, expressions: &[Expression]) {
+        let both = self.names.take().zip(print::names(expressions));
+        self.names = both.map(|(a, b)| [a, b].concat());
+    }
+
+    /// Whether the job ids include this one.
+    pub(super) fn names(&self, cluster: u32, proc: u32) -> bool {
+        self.selection.as_ref().is_none_or(|selection| {
+            selection.clusters.contains(&cluster)
+                || selection.jobs.contains(&JobId { cluster, proc })
+        })
+    }
+
+    pub(super) fn has_state(&self, state: &str) -> bool {
+        self.states.is_empty() || self.states.iter().any(|one| one == state)
+    }
+
+    /// Whether either all jobs of a cluster are meant or none.
+    pub(super) fn has_whole_clusters(&self) -> bool {
+        self.constraint.is_none()
+            && self.states.is_empty()
+            && self.selection.as_ref().is_none_or(|s| s.jobs.is_empty())
+    }
+
+    /// The clusters that are meant, given [`Self::has_whole_clusters`].
+    pub(super) fn clusters<'a>(
+        &self,
+        all: &'a [JobClusterView],
+    ) -> impl Iterator<Item = &'a JobClusterView> {
+        all.iter()
+            .filter(|cluster| self.names(cluster.cluster, 0) && self.has_owner(&cluster.owner))
+    }
+
+    fn has_owner(&self, owner: &String) -> bool {
+        self.owners.is_empty() || self.owners.contains(owner)
+    }
+
+    pub(super) fn is_true(&self, expression: &Expression, ad: &Ad) -> bool {
+        let surroundings = Surroundings {
+            now: self.now,
+            ..Surroundings::default()
+        };
+        expression.evaluate(ad, None, &surroundings).as_bool() == Some(true)
+    }
+
+    fn needs_descriptions(&self) -> bool {
+        let is_brief = |name: &String| {
+            job_ad::BRIEF
+                .iter()
+                .any(|brief| brief.eq_ignore_ascii_case(name))
+        };
+        self.names
+            .as_ref()
+            .is_none_or(|names| !names.iter().all(is_brief))
+    }
+
+    pub(super) fn takes(&self, view: &JobView, ad: &Ad) -> bool {
+        self.has_owner(&view.owner) && self.constraint.iter().all(|one| self.is_true(one, ad))
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "seconds")]
+    pub(super) fn ad(&self, view: &JobView) -> Ad {
+        match self.names.as_deref() {
+            Some([]) => Ad::default(),
+            Some(names) => job_ad::part(view, self.now as f64, names),
+            None => job_ad::of(view, self.now as f64),
+        }
+    }
+}
+
+/// An expression for the jobs that have one of these ids or owners.
+fn union(ids: &JobSelection, owners: &[String]) -> String {
+    let clusters = ids.clusters.iter().map(|id| format!("ClusterId == {id}"));
+    let jobs = ids.jobs.iter();
+    let jobs = jobs.map(|id| format!("ClusterId == {} && ProcId == {}", id.cluster, id.proc));
+    let owners = owners
+        .iter()
+        .map(|name| format!("Owner == {}", Value::Text(name.as_str().into())));
+    clusters
+        .chain(jobs)
+        .chain(owners)
+        .collect::<Vec<_>>()
+        .join(" || ")
+}
+
+/// Unfinished jobs, a page at a time, with their ads; goes on while `take` wants more.
+pub(super) async fn pages(
+    batch: &mut Batch,
+    chosen: &Chosen,
+    mut take: impl FnMut(Vec<(JobView, Ad)>) -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    let mut request = ListJobsRequest {
+        selection: chosen.selection.clone(),
+        whole: Some(chosen.needs_descriptions()),
+        states: chosen.states.clone(),
+        // The first answer comes at once.
+        limit: Some(200),
+        ..ListJobsRequest::default()
+    };
+    let ask = |request: &ListJobsRequest| {
+        let (mut client, request) = (batch.client.clone(), request.clone());
+        tokio::spawn(async move { client.list_jobs(request).await })
+    };
+    let mut next = Some(ask(&request));
+    while let Some(answer) = next {
+        let page = answer.await?.map_err(|s| batch.refused(&s))?.into_inner();
+        request.after = page.jobs.last().map(|job| JobId {
+            cluster: job.cluster,
+            proc: job.proc,
+        });
+        request.limit = None;
+        // The next page is on its way while this one is dealt with.
+        next = page.more.then(|| ask(&request));
+        tokio::task::yield_now().await;
+        let ads = page.jobs.into_iter().map(|view| {
+            let ad = chosen.ad(&view);
+            (view, ad)
+        });
+        let ads = ads.filter(|(view, ad)| chosen.takes(view, ad)).collect();
+        if !take(ads)? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The first unfinished job of each cluster; with its description if `whole`.
+pub(super) async fn first_jobs(
+    batch: &mut Batch,
+    clusters: &[&JobClusterView],
+    whole: bool,
+) -> anyhow::Result<Vec<JobView>> {
+    /// The most jobs that the queue returns at once.
+    const PAGE: usize = 2000;
+    let mut found = Vec::new();
+    let mut rest = clusters;
+    while let Some(chunk) = rest.chunks(PAGE).next() {
+        let jobs = chunk.iter().map(|cluster| JobId {
+            cluster: cluster.cluster,
+            proc: cluster.first(),
+        });
+        let request = ListJobsRequest {
+            selection: Some(JobSelection {
+                jobs: jobs.collect(),
+                ..JobSelection::default()
+            }),
+            whole: Some(whole),
+            ..ListJobsRequest::default()
+        };
+        let answer = batch.client.list_jobs(request).await;
+        let page = answer.map_err(|s| batch.refused(&s))?.into_inner();
+        let n_read = match page.jobs.last().filter(|_| page.more) {
+            Some(last) => chunk.partition_point(|cluster| cluster.cluster <= last.cluster),
+            None => chunk.len(),
+        };
+        rest = &rest[n_read..];
+        found.extend(page.jobs);
+    }
+    Ok(found)
+}
+
+/// Completed jobs that are left in the queue (`leave_in_queue`, `-spool`).
+pub(super) async fn left(batch: &mut Batch, chosen: &Chosen) -> anyhow::Result<Vec<(JobView, Ad)>> {
+    let mut request = ListHistoryRequest {
+        selection: chosen.selection.clone(),
+        whole: Some(true),
+        left: Some(true),
+        ..ListHistoryRequest::default()
+    };
+    let (mut left, mut more) = (Vec::new(), chosen.states.is_empty());
+    while more {
+        let answer = batch.client.list_history(request.clone()).await;
+        let page = answer.map_err(|s| batch.refused(&s))?.into_inner();
+        (request.before, more) = (page.next_before, page.more);
+        for view in page.jobs {
+            let ad = chosen.ad(&view);
+            if chosen.takes(&view, &ad) && job_ad::stays(&view, chosen.now as f64) {
+                left.push((view, ad));
+            }
+        }
+    }
+    left.sort_by_key(|(job, _)| (job.cluster, job.proc));
+    Ok(left)
+}
+
+/// Of these jobs the one that ended last.
+pub(super) async fn last_end(
+    batch: &mut Batch,
+    selection: JobSelection,
+) -> anyhow::Result<Option<JobView>> {
+    let request = ListHistoryRequest {
+        selection: Some(selection),
+        whole: Some(true),
+        limit: Some(1),
+        ..ListHistoryRequest::default()
+    };
+    let answer = batch.client.list_history(request).await;
+    Ok(answer
+        .map_err(|s| batch.refused(&s))?
+        .into_inner()
+        .jobs
+        .pop())
+}

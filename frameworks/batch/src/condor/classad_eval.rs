@@ -1,0 +1,118 @@
+//! `classad_eval`: evaluates ClassAd expressions against an ad that the arguments build up.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use allotment_classads::{Ad, Expression, Surroundings};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+use crate::client::{Failure, Output};
+
+const USAGE: &str = "usage: classad_eval [-file FILE] [-target-file FILE] [-quiet] \
+                     EXPRESSION|ASSIGNMENTS...";
+
+/// The state that one argument leaves for the next.
+#[derive(Debug, Default)]
+struct Evaluator {
+    my: Ad,
+    target: Option<Ad>,
+    is_quiet: bool,
+    /// Whether `my` has been printed since it last changed.
+    is_printed: bool,
+    surroundings: Surroundings,
+}
+
+impl Evaluator {
+    /// Applies assignments or evaluates an expression, and returns the text to print.
+    fn step(&mut self, argument: &str) -> Result<String, Failure> {
+        match parse(argument) {
+            Some(Expression::Ad(assignments)) => {
+                for (name, expression) in assignments.iter() {
+                    self.my.insert(name, expression.clone());
+                }
+                self.is_printed = false;
+                Ok(String::new())
+            }
+            Some(expression) => {
+                let value = expression.evaluate(&self.my, self.target.as_ref(), &self.surroundings);
+                self.surroundings.chance = self.surroundings.chance.wrapping_add(1);
+                if self.is_quiet || std::mem::replace(&mut self.is_printed, true) {
+                    Ok(format!("{value}\n"))
+                } else {
+                    Ok(format!("{}\n{value}\n", self.my))
+                }
+            }
+            None => Err(Failure::Usage(format!(
+                "Unable to turn '{argument}' into a ClassAd or an expression."
+            ))),
+        }
+    }
+}
+
+/// An expression, or an ad whose brackets may be missing.
+fn parse(text: &str) -> Option<Expression> {
+    text.parse().or_else(|_| format!("[{text}]").parse()).ok()
+}
+
+/// Reads an ad in bracket syntax or as `condor_q -long` prints it.
+fn read_ad(option: &str, file: Option<String>) -> anyhow::Result<Ad> {
+    let file = file.ok_or_else(|| Failure::Usage(format!("{option} needs a file name")))?;
+    let text = crate::client::files::text("the ClassAd file", Path::new(&file))?;
+    if let Some(Expression::Ad(ad)) = parse(&text) {
+        return Ok(ad);
+    }
+    Ad::from_lines(&text).map_err(|error| {
+        Failure::Usage(format!(
+            "Unable to turn file '{file}' into a ClassAd: {error}"
+        ))
+        .into()
+    })
+}
+
+/// Options apply in order and are not abbreviated, because `-a` is also an expression.
+pub(super) fn run(output: &dyn Output, arguments: Vec<String>) -> anyhow::Result<ExitCode> {
+    let now = Timestamp::now();
+    let mut evaluator = Evaluator {
+        surroundings: Surroundings {
+            now: now.as_second(),
+            zone: TimeZone::system(),
+            chance: u64::try_from(now.as_nanosecond()).unwrap_or_default(),
+            ..Surroundings::default()
+        },
+        ..Evaluator::default()
+    };
+    let mut arguments = arguments.into_iter();
+    while let Some(argument) = arguments.next() {
+        match argument.as_str() {
+            "-help" | "--help" => {
+                output.line(USAGE)?;
+                break;
+            }
+            "-quiet" => evaluator.is_quiet = true,
+            "-debug" => {}
+            "-file" | "-my-file" => evaluator.my = read_ad(&argument, arguments.next())?,
+            "-target-file" => evaluator.target = Some(read_ad(&argument, arguments.next())?),
+            _ => output.text(&evaluator.step(&argument)?)?,
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ad_is_printed_once_after_each_change() {
+        let mut evaluator = Evaluator::default();
+        let printed = ["", "[a=1]", "a==1", "-a", "b=a+1;c=3", "b"]
+            .map(|argument| evaluator.step(argument).unwrap())
+            .concat();
+        assert_eq!(
+            printed,
+            "[ a = 1 ]\ntrue\n-1\n[ a = 1; b = a + 1; c = 3 ]\n2\n"
+        );
+        assert!(evaluator.step("1+").is_err());
+    }
+}

@@ -1,0 +1,218 @@
+//! `condor_submit_dag`: a job that runs a graph.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use super::Pool;
+use super::words::{Takes, Words};
+use crate::client::submit::{Source, assembled, expand, submitted};
+use crate::client::{Failure, Output};
+use crate::dag::rescue;
+use crate::dag::runner::{Args, Journal, check, graph_submission, remove_if_present};
+use crate::submit::Form;
+
+/// What it takes.
+pub(super) const OPTIONS: &[(&str, Takes)] = &[
+    ("force", Takes::Nothing),
+    ("no_submit", Takes::Nothing),
+    ("maxjobs", Takes::Words(1)),
+    ("maxidle", Takes::Words(1)),
+    ("maxpre", Takes::Words(1)),
+    ("maxpost", Takes::Words(1)),
+    ("dorescuefrom", Takes::Words(1)),
+    ("autorescue", Takes::Words(1)),
+    ("batch-name", Takes::Words(1)),
+    ("append", Takes::Words(1)),
+    ("priority", Takes::Words(1)),
+    ("notification", Takes::Words(1)),
+    ("config", Takes::Words(1)),
+    ("outfile_dir", Takes::Words(1)),
+    ("usedagdir", Takes::Nothing),
+    ("update_submit", Takes::Nothing),
+    ("import_env", Takes::Nothing),
+    ("verbose", Takes::Nothing),
+    ("suppress_notification", Takes::Nothing),
+    ("do_recurse", Takes::Nothing),
+    ("no_recurse", Takes::Nothing),
+    ("dorecovery", Takes::Nothing),
+    ("alwaysrunpost", Takes::Nothing),
+    ("dontalwaysrunpost", Takes::Nothing),
+    ("dont_suppress_notification", Takes::Nothing),
+    ("allowversionmismatch", Takes::Nothing),
+    ("load_save", Takes::Words(1)),
+    ("include_env", Takes::Words(1)),
+    ("insert_env", Takes::Words(1)),
+    ("insert_sub_file", Takes::Words(1)),
+    ("debug", Takes::Words(1)),
+];
+
+pub(super) async fn run(
+    ctx: &dyn Pool,
+    output: &dyn Output,
+    words: &Words,
+) -> anyhow::Result<ExitCode> {
+    let [file, also @ ..] = words.rest.as_slice() else {
+        return Err(Failure::Usage("name a DAG file".to_owned()).into());
+    };
+    if words.has("usedagdir") && !also.is_empty() {
+        let text = "-usedagdir is not supported with several DAG files; combine them with \
+                    `SPLICE name file DIR directory`";
+        return Err(Failure::Usage(text.to_owned()).into());
+    }
+    let sends_mail = words.value("notification");
+    if words.has("dont_suppress_notification")
+        || sends_mail.is_some_and(|when| !when.eq_ignore_ascii_case("never"))
+    {
+        output.error_bytes(
+            b"WARNING: -notification and -dont_suppress_notification have no effect: no mail is sent\n",
+        );
+    }
+    let inserted = words.value("insert_sub_file").map(Path::new);
+    let inserted = inserted.map(|path| crate::client::files::text("the file to insert", path));
+    let inserted = inserted.transpose()?.unwrap_or_default();
+    let file = match file.rsplit_once('/').filter(|_| words.has("usedagdir")) {
+        Some((folder, name)) => {
+            std::env::set_current_dir(format!("{folder}/"))
+                .map_err(|error| Failure::Usage(format!("cannot go to {folder}: {error}")))?;
+            name
+        }
+        None => file,
+    };
+    let args = Args {
+        file: file.into(),
+        max_jobs: words.number("maxjobs")?,
+        max_idle: words.number("maxidle")?,
+        max_pre: words.number("maxpre")?,
+        max_post: words.number("maxpost")?,
+        always_run_post: words.has("alwaysrunpost"),
+        settings: words.value("config").map(str::to_owned),
+        load_save: words.value("load_save").map(str::to_owned),
+        rescue: words
+            .number("dorescuefrom")?
+            .and_then(|number| u32::try_from(number).ok())
+            .filter(|number| *number != 0)
+            .or_else(|| (words.value("autorescue") == Some("0")).then_some(0)),
+        force: words.has("force"),
+        id: 0,
+        also: also.to_vec(),
+        log_dir: words.value("outfile_dir").map(str::to_owned),
+        dont_always_run_post: words.has("dontalwaysrunpost") && !words.has("alwaysrunpost"),
+    };
+    let mut graph = check(&args)?;
+    let rescue = prepare_files(&args, words)?;
+    let imported = words.has("import_env").then_some("*");
+    let given = |option| words.values(option).map(str::to_owned);
+    graph
+        .inherited
+        .extend(given("include_env").chain(imported.map(str::to_owned)));
+    let inserted = inserted.lines().map(str::to_owned);
+    let mut appended: Vec<String> = inserted.chain(given("append")).collect();
+    let variables: Vec<String> = given("insert_env").collect();
+    if !variables.is_empty() {
+        appended.push(format!("environment = {}", variables.join(";")));
+    }
+    for (option, command) in [("batch-name", "batch_name"), ("priority", "priority")] {
+        let value = words.value(option);
+        appended.extend(value.map(|value| format!("{command} = {value}")));
+    }
+    appended.extend(
+        graph
+            .attributes
+            .iter()
+            .map(|one| format!("{} = {}", one.name, one.value)),
+    );
+    let text = graph_submission(&args, &std::env::current_dir()?, &graph.inherited)?;
+    let text = assembled(&[], &text, &appended, false);
+    let name = format!("{file}.condor.sub");
+    std::fs::write(&name, text)?;
+    let line = "-".repeat(71);
+    let mut summary = format!(
+        "\n{}{line}\nFile for submitting this DAG to HTCondor           : {name}\n\
+         Log of DAGMan debugging messages                   : {}\n\
+         Log of HTCondor library output                     : {file}.lib.out\n\
+         Log of HTCondor library error messages             : {file}.lib.err\n\
+         Log of the life of condor_dagman itself            : {file}.dagman.log\n\n",
+        rescue.map_or_else(String::new, |number| format!(
+            "Running rescue DAG {number}\n"
+        )),
+        args.debug_log().display(),
+    );
+    if words.has("no_submit") {
+        summary += &format!(
+            "-no_submit given, not submitting DAG to HTCondor. You can do this with:\n\
+             \"condor_submit {name}\"\n"
+        );
+    } else {
+        // Without a submission the file would only make the next attempt fail.
+        let cluster = submit(ctx, &name).await.inspect_err(|_| {
+            let _reported_above = std::fs::remove_file(&name);
+        })?;
+        output.line(&format!(
+            "Submitting job(s).\n1 job(s) submitted to cluster {cluster}."
+        ))?;
+    }
+    output.line(&format!("{summary}{line}"))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn submit(ctx: &dyn Pool, name: &str) -> anyhow::Result<u32> {
+    let source = Source::read(Path::new(name))?;
+    let first_look = expand(&source, 1, Form::Sample)?;
+    let mut batch = ctx.connect().await?;
+    let clusters = submitted(&mut batch, &source, first_look).await?;
+    Ok(clusters.first().map_or(0, |cluster| cluster.cluster))
+}
+
+/// Deals with the files of earlier runs, and returns the rescue file that this run starts from.
+///
+/// # Errors
+/// The DAG is running, or it was submitted before and no option or rescue file permits another run.
+fn prepare_files(args: &Args, words: &Words) -> anyhow::Result<Option<u32>> {
+    const RUN_FILES: [&str; 4] = [".condor.sub", ".lib.out", ".lib.err", ".dagman.log"];
+    let base = args.rescue_base();
+    let chosen = args.rescue.filter(|number| *number != 0);
+    let is_interrupted = args.path(".journal").exists();
+    if is_interrupted {
+        // Fails while the DAG runs.
+        let (journal, entries) = Journal::open(&args.file, false)?;
+        // A run that was killed in its FINAL node has left all its progress in a rescue file.
+        let has_rescue = entries.iter().any(|entry| entry.rescue().is_some());
+        if args.force || (has_rescue && !words.has("dorecovery")) {
+            journal.remove()?;
+        }
+    }
+    if args.force || chosen.is_some() {
+        for number in chosen.unwrap_or(0).saturating_add(1)..=rescue::MOST {
+            let name = rescue::name(&base, number);
+            if Path::new(&name).exists() {
+                std::fs::rename(&name, format!("{name}.old"))?;
+            }
+        }
+    }
+    let rescue = match args.rescue {
+        None if args.load_save.is_none() => rescue::latest(&base),
+        _ => chosen,
+    };
+    let mut existing = RUN_FILES.map(|suffix| args.path(suffix)).to_vec();
+    existing.retain(|path| path.exists());
+    let may_rerun = rescue.is_some()
+        || args.load_save.is_some()
+        || words.has("update_submit")
+        || (is_interrupted && words.has("dorecovery"));
+    if args.force {
+        existing
+            .iter()
+            .try_for_each(|path| remove_if_present(path))?;
+    } else if !may_rerun && !existing.is_empty() {
+        let lines = existing.iter();
+        let lines = lines.map(|path| format!("\"{}\" already exists.\n", path.display()));
+        return Err(Failure::Usage(format!(
+            "{}\nThis DAG was submitted before. Use -f to run it from the start, or \
+             -update_submit to keep these files.",
+            lines.collect::<Vec<_>>().join("ERROR: ")
+        ))
+        .into());
+    }
+    remove_if_present(&args.path(".halt"))?;
+    Ok(rescue)
+}

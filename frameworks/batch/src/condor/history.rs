@@ -1,0 +1,163 @@
+//! `condor_history`: finished jobs, the newest first.
+
+use std::process::ExitCode;
+
+use allotment_classads::{Ad, Expression};
+use allotment_proto::allot::{JobView, ListHistoryRequest};
+
+use super::Pool;
+use super::chosen::Chosen;
+use super::print::{self, Printer};
+use super::tables::{Dates, Table};
+use super::userlog;
+use super::words::{Takes, Words};
+use crate::client::{Batch, Output, parse};
+
+/// Its options, besides those of [`Printer`].
+pub(super) const OPTIONS: &[(&str, Takes)] = &[
+    ("constraint", Takes::Words(1)),
+    ("match", Takes::Words(1)),
+    ("since", Takes::Words(1)),
+    ("completedsince", Takes::Words(1)),
+    ("backwards", Takes::Nothing),
+    ("forwards", Takes::Nothing),
+    ("scanlimit", Takes::Words(1)),
+    ("userlog", Takes::Words(1)),
+    ("wide", Takes::Nothing),
+    ("stream-results", Takes::Nothing),
+];
+
+/// Selects and prints jobs in the order in which they are read.
+struct Scan<'a> {
+    output: &'a dyn Output,
+    chosen: Chosen,
+    printer: Option<Printer>,
+    /// The scan stops at the first job for which one of these is true.
+    stops: Vec<Expression>,
+    n_to_match: usize,
+    n_to_scan: usize,
+}
+
+impl Scan<'_> {
+    /// Returns whether the scan continues.
+    fn take(&mut self, jobs: impl IntoIterator<Item = (JobView, Ad)>) -> anyhow::Result<bool> {
+        let (mut ads, mut text, mut dates) = (Vec::new(), String::new(), Dates::default());
+        for (job, ad) in jobs {
+            if self.stops.iter().any(|stop| self.chosen.is_true(stop, &ad)) {
+                self.n_to_scan = 0;
+            }
+            if !self.continues() {
+                break;
+            }
+            self.n_to_scan -= 1;
+            if self.chosen.names(job.cluster, job.proc) && self.chosen.takes(&job, &ad) {
+                self.n_to_match -= 1;
+                Table::History.row(&mut text, &job, self.chosen.now, &mut dates, self.output);
+                ads.push(ad);
+            }
+        }
+        match &mut self.printer {
+            Some(printer) => printer.print(self.output, &ads)?,
+            None => self.output.text(&text)?,
+        }
+        Ok(self.continues())
+    }
+
+    const fn continues(&self) -> bool {
+        self.n_to_match > 0 && self.n_to_scan > 0
+    }
+
+    fn take_page(&mut self, jobs: Vec<JobView>) -> anyhow::Result<bool> {
+        let ads: Vec<Ad> = jobs.iter().map(|job| self.chosen.ad(job)).collect();
+        self.take(jobs.into_iter().zip(ads))
+    }
+
+    async fn read_queue(&mut self, batch: &mut Batch, is_forwards: bool) -> anyhow::Result<()> {
+        let mut request = ListHistoryRequest {
+            // The job that stops the scan need not be a selected one.
+            selection: self
+                .chosen
+                .selection
+                .clone()
+                .filter(|_| self.stops.is_empty()),
+            whole: Some(true),
+            limit: Some(200),
+            ..ListHistoryRequest::default()
+        };
+        // The queue returns the newest page first, so reading forwards needs all of them.
+        let mut pages = Vec::new();
+        loop {
+            let answer = batch.client.list_history(request.clone()).await;
+            let mut page = answer.map_err(|s| batch.refused(&s))?.into_inner();
+            if is_forwards {
+                page.jobs.reverse();
+                pages.push(page.jobs);
+            } else if !self.take_page(page.jobs)? {
+                break;
+            }
+            if !page.more {
+                break;
+            }
+            (request.before, request.limit) = (page.next_before, None);
+        }
+        while let Some(jobs) = pages.pop()
+            && self.take_page(jobs)?
+        {}
+        Ok(())
+    }
+}
+
+/// `-since` and `-completedsince` as expressions.
+fn stops(words: &Words) -> anyhow::Result<Vec<Expression>> {
+    let since = words.value("since").map(|since| match parse(since) {
+        Ok((cluster, Some(proc))) => format!("ClusterId == {cluster} && ProcId == {proc}"),
+        Ok((cluster, None)) => format!("ClusterId == {cluster}"),
+        Err(_) => since.to_owned(),
+    });
+    let time = words.number("completedsince")?;
+    let time = time.map(|time| format!("(CompletionDate ?: EnteredCurrentStatus) <= {time}"));
+    let stops = since
+        .iter()
+        .chain(&time)
+        .map(|text| print::expression(text));
+    Ok(stops.collect::<Result<_, _>>()?)
+}
+
+pub(super) async fn run(
+    ctx: &dyn Pool,
+    output: &dyn Output,
+    words: &Words,
+) -> anyhow::Result<ExitCode> {
+    let mut chosen = Chosen::of(words, false)?;
+    let (printer, stops) = (Printer::of(words, chosen.now), stops(words)?);
+    chosen.narrow(printer.as_ref());
+    chosen.keep_attributes_of(&stops);
+    let limit = words.number("limit")?.or(words.number("match")?);
+    let mut scan = Scan {
+        output,
+        chosen,
+        printer,
+        stops,
+        n_to_match: limit.unwrap_or(usize::MAX),
+        n_to_scan: words.number("scanlimit")?.unwrap_or(usize::MAX),
+    };
+    let has_table = scan.printer.is_none();
+    let header = || match has_table {
+        true => output.line(Table::History.header()),
+        false => Ok(()),
+    };
+    if let Some(file) = words.value("userlog") {
+        let jobs = userlog::jobs(file, &scan.chosen)?;
+        header()?;
+        scan.take(jobs)?;
+    } else {
+        let mut batch = ctx.connect().await?;
+        header()?;
+        scan.read_queue(&mut batch, words.has("forwards")).await?;
+    }
+    scan.printer
+        .as_ref()
+        .map(|printer| printer.end_history(output))
+        .transpose()?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,214 @@
+//! `condor_status`: the agents as machines.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_proto::allot::{AgentView, ListClustersRequest, ResourcesView};
+use allotment_types::Resources;
+use jiff::Timestamp;
+
+use super::print::{self, Printer};
+use super::tables::lasted;
+use super::words::{Takes, Words};
+use super::{Pool, hostname};
+use crate::client::Output;
+use crate::core::{machine, scalar};
+
+/// What it takes.
+pub(super) const OPTIONS: &[(&str, Takes)] = &[
+    ("constraint", Takes::Words(1)),
+    ("compact", Takes::Nothing),
+    ("total", Takes::Nothing),
+    ("avail", Takes::Nothing),
+    ("claimed", Takes::Nothing),
+    ("any", Takes::Nothing),
+    ("available", Takes::Nothing),
+    ("startd", Takes::Nothing),
+    ("wide", Takes::Nothing),
+    ("schedd", Takes::Nothing),
+    ("submitters", Takes::Nothing),
+];
+
+fn resources(view: &ResourcesView) -> Resources {
+    let scalars = view.scalars.iter();
+    let scalars = scalars.map(|scalar| format!("{}:{}", scalar.name, scalar.value));
+    let text: Vec<String> = scalars.collect();
+    text.join(";").parse().unwrap_or_default()
+}
+
+fn described(agent: &AgentView) -> Ad {
+    let attributes = agent.attributes.iter();
+    let attributes = attributes.filter_map(|attribute| attribute.split_once(':'));
+    let attributes = attributes.map(|(name, value)| (name.to_owned(), scalar(value.trim())));
+    let is_near = agent.url.contains("//127.") || agent.hostname == hostname();
+    let total = resources(&agent.total);
+    let mut ad = machine((&agent.hostname, is_near), (&total, &total), attributes);
+    let (state, activity) = match (agent.activity.as_deref(), agent.tasks_live) {
+        (Some(_), _) if agent.activity.as_deref() != Some("active") => ("Drained", "Retiring"),
+        (_, 0) => ("Unclaimed", "Idle"),
+        _ => ("Claimed", "Busy"),
+    };
+    let mut put = |name: &str, value: Value| ad.insert(name, Expression::Literal(value));
+    put("State", Value::Text(state.into()));
+    put("Activity", Value::Text(activity.into()));
+    put("LoadAvg", Value::Real(0.0));
+    #[expect(clippy::cast_possible_truncation, reason = "seconds")]
+    put("EnteredCurrentActivity", Value::Int(agent.since as i64));
+    put("MyAddress", Value::Text(agent.url.as_str().into()));
+    ad
+}
+
+/// How many jobs the queue has, or each of its submitters.
+async fn queues(ctx: &dyn Pool, by_owner: bool) -> anyhow::Result<Vec<Ad>> {
+    let (mut batch, host) = (ctx.connect().await?, hostname());
+    let answer = batch.client.list_clusters(ListClustersRequest {}).await;
+    let mut counts: BTreeMap<String, [u32; 3]> = (!by_owner)
+        .then(|| (host.clone(), [0; 3]))
+        .into_iter()
+        .collect();
+    for cluster in answer.map_err(|s| batch.refused(&s))?.into_inner().clusters {
+        let [running, idle, held] = counts
+            .entry(if by_owner {
+                cluster.owner.clone()
+            } else {
+                host.clone()
+            })
+            .or_default();
+        *running += cluster.running;
+        *idle += cluster.idle.saturating_sub(cluster.unmaterialized());
+        *held += cluster.held;
+    }
+    let address = format!("<{}>", super::config_val::address(&batch.url));
+    let version = super::version();
+    let ads = counts.into_iter().map(|(name, counts)| {
+        let mut ad = Ad::default();
+        for (name, text) in [
+            ("MyType", if by_owner { "Submitter" } else { "Scheduler" }),
+            ("Name", &name),
+            ("Machine", &host),
+            ("MyAddress", &address),
+            ("CondorVersion", version.lines().next().unwrap_or_default()),
+        ] {
+            ad.insert(name, Expression::Literal(Value::Text(text.into())));
+        }
+        for (state, count) in ["Running", "Idle", "Held"].into_iter().zip(counts) {
+            for name in [format!("{state}Jobs"), format!("Total{state}Jobs")] {
+                ad.insert(&name, Expression::Literal(Value::Int(count.into())));
+            }
+        }
+        ad
+    });
+    Ok(ads.collect())
+}
+
+pub(super) async fn list(
+    ctx: &dyn Pool,
+    output: &dyn Output,
+    words: &Words,
+) -> anyhow::Result<ExitCode> {
+    let constraint = print::constraint(words)?;
+    let now = Timestamp::now().as_second();
+    let surroundings = Surroundings {
+        now,
+        ..Surroundings::default()
+    };
+    let of_queue = words.has("schedd") || words.has("submitters");
+    let ads = if of_queue {
+        queues(ctx, words.has("submitters")).await?
+    } else {
+        let agents = ctx.agents().await?;
+        agents
+            .iter()
+            .filter(|agent| agent.state == "registered")
+            .map(described)
+            .collect()
+    };
+    let text = |ad: &Ad, name: &str| match ad.get(name) {
+        Some(Expression::Literal(Value::Text(text))) => text.to_string(),
+        Some(other) => other.to_string(),
+        None => String::new(),
+    };
+    let mut ads: Vec<Ad> = ads
+        .into_iter()
+        .filter(|ad| {
+            let holds = |constraint: &Expression| {
+                let value = constraint.evaluate(ad, None, &surroundings);
+                value.as_bool() == Some(true)
+            };
+            let state = text(ad, "State");
+            let is_named =
+                |word: &String| text(ad, "Machine") == *word || text(ad, "Name") == *word;
+            constraint.as_ref().is_none_or(holds)
+                && (!(words.has("avail") || words.has("available")) || state == "Unclaimed")
+                && (!words.has("claimed") || state == "Claimed")
+                && (words.rest.is_empty() || words.rest.iter().any(is_named))
+        })
+        .collect();
+    ads.truncate(words.number("limit")?.unwrap_or(usize::MAX));
+    if let Some(mut printer) = Printer::of(words, now) {
+        printer.print(output, &ads)?;
+        printer.end(output)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if ads.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let names = ads.iter().map(|ad| text(ad, "Name").chars().count());
+    let width = names.max().unwrap_or(0).max(4);
+    if of_queue {
+        let row = |[name, machine, running, idle, held]: [String; 5]| {
+            format!("{name:<width$} {machine:<18} {running:>11} {idle:>10} {held:>10}\n")
+        };
+        let columns = ["Name", "Machine", "RunningJobs", "IdleJobs", "HeldJobs"];
+        let rows: String = ads
+            .iter()
+            .map(|ad| row(columns.map(|name| output.readable(&text(ad, name)))))
+            .collect();
+        output.text(&format!("{}\n{rows}", row(columns.map(str::to_owned))))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut out = String::new();
+    if !words.has("total") {
+        out.push_str(&format!(
+            "{:<width$} {:<10} {:<6} {:<9} {:<8} LoadAv {:<6}  ActvtyTime\n\n",
+            "Name", "OpSys", "Arch", "State", "Activity", "Mem"
+        ));
+        for ad in &ads {
+            let since = ad.get("EnteredCurrentActivity");
+            let since = since.and_then(|since| since.to_string().parse::<i64>().ok());
+            out.push_str(&format!(
+                "{:<width$} {:<10} {:<6} {:<9} {:<8}  0.000 {:<6}  {:>10}\n",
+                text(ad, "Name"),
+                text(ad, "OpSys"),
+                text(ad, "Arch"),
+                text(ad, "State"),
+                text(ad, "Activity"),
+                text(ad, "Memory"),
+                lasted(now - since.unwrap_or(now)),
+            ));
+        }
+    }
+    let in_state = |state: &str| ads.iter().filter(|ad| text(ad, "State") == state).count();
+    let arch = ads.first().map(|ad| text(ad, "Arch")).unwrap_or_default();
+    let counts = format!(
+        "{:>5} {:>5} {:>7} {:>9} {:>7} {:>10} {:>6} {:>8} {:>6}",
+        ads.len(),
+        0,
+        in_state("Claimed"),
+        in_state("Unclaimed"),
+        0,
+        0,
+        in_state("Drained"),
+        0,
+        0
+    );
+    let kind = format!("{arch}/LINUX");
+    out.push_str(&format!(
+        "\n{:>14} Total Owner Claimed Unclaimed Matched Preempting  Drain Backfill BkIdle\n\n{kind:>14} {counts}\n\n\
+         {:>14} {counts}\n",
+        "", "Total"
+    ));
+    output.text(&out)?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,63 @@
+//! What the commands need from the cluster. The caller finds it, authenticates and connects.
+
+use allotment_proto::allot::AgentView;
+use allotment_security::Credentials;
+use futures_util::future::LocalBoxFuture;
+use tonic::transport::Channel;
+
+use super::words::Words;
+use crate::client::Connect;
+
+/// The addresses that a command's options name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Addresses {
+    /// The masters, from `-pool` or `-collector`.
+    pub master: Option<String>,
+    /// The queue, from `-name`, `-addr`, `-remote` or `-schedd`.
+    pub batch: Option<String>,
+}
+
+impl Addresses {
+    /// A name that is not an address means the only queue there is.
+    pub(super) fn of(words: &Words) -> Self {
+        let address = |option: &str| {
+            // HTCondor writes addresses as `<host:port>`.
+            let said = words
+                .value(option)
+                .map(|said| said.trim_matches(['<', '>']).to_owned());
+            said.filter(|said| said.contains(':'))
+        };
+        Self {
+            master: address("pool").or_else(|| address("collector")),
+            batch: address("name")
+                .or_else(|| address("addr"))
+                .or_else(|| address("remote"))
+                .or_else(|| address("schedd")),
+        }
+    }
+}
+
+/// Finds the cluster. Commands that work without one, such as `condor_wait`, never call it.
+pub trait Connector {
+    /// The user's cluster, unless `addresses` names another. This opens no connection.
+    fn pool(&self, addresses: Addresses) -> anyhow::Result<Box<dyn Pool>>;
+    /// A channel from a job to its queue, with these credentials instead of the user's.
+    fn job_channel<'a>(
+        &self,
+        url: &'a str,
+        credentials: Credentials,
+    ) -> LocalBoxFuture<'a, anyhow::Result<Channel>>;
+}
+
+/// A cluster, which HTCondor calls a pool.
+pub trait Pool: Connect {
+    /// The URLs of its masters.
+    fn masters(&self) -> &[String];
+    /// The URL of its queue.
+    fn queue_url(&self) -> LocalBoxFuture<'_, anyhow::Result<String>>;
+    /// Its agents.
+    fn agents(&self) -> LocalBoxFuture<'_, anyhow::Result<Vec<AgentView>>>;
+    /// Replaces this process with `command` in a task's container, or with a shell if `command` is
+    /// empty. Returns only if that fails.
+    fn enter(&self, task: &str, command: &[String]) -> anyhow::Error;
+}

@@ -1,0 +1,556 @@
+//! Ads as HTCondor prints them: whole, as JSON or XML, or single attributes in a form that one gives.
+
+use std::fmt::Write as _;
+
+use allotment_classads::{Ad, Expression, Surroundings, Value};
+
+use super::words::{Takes, Words};
+use crate::client::{Failure, Output};
+
+/// The options that say how.
+pub(super) const OPTIONS: [(&str, Takes); 9] = [
+    ("af", Takes::Several),
+    ("autoformat", Takes::Several),
+    ("format", Takes::Words(2)),
+    ("long", Takes::Nothing),
+    ("json", Takes::Nothing),
+    ("jsonl", Takes::Nothing),
+    ("xml", Takes::Nothing),
+    ("attributes", Takes::Words(1)),
+    ("limit", Takes::Words(1)),
+];
+
+/// One column of what was asked for.
+#[derive(Debug)]
+struct Column {
+    /// As `printf` has it; `None`: as it is.
+    format: Option<String>,
+    expression: Option<Expression>,
+    /// As it was written.
+    said: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Long,
+    Json,
+    JsonLines,
+    Xml,
+    Columns,
+}
+
+/// How ads are printed.
+#[derive(Debug)]
+pub(super) struct Printer {
+    form: Form,
+    /// Only these.
+    attributes: Vec<String>,
+    columns: Vec<Column>,
+    /// Letters behind `-af:`.
+    letters: String,
+    printed: usize,
+    /// The rows of `-af:h`, which are kept until the column widths are known.
+    rows: Vec<Vec<String>>,
+    surroundings: Surroundings,
+}
+
+/// The attributes that expressions look at; `None`: that shows only when they are evaluated.
+pub(super) fn names<'a>(all: impl IntoIterator<Item = &'a Expression>) -> Option<Vec<String>> {
+    let mut names = Vec::new();
+    for expression in all {
+        let text = expression.to_string().to_ascii_lowercase();
+        if text.contains("eval") || text.contains('[') {
+            return None;
+        }
+        names.extend(expression.names().into_iter().map(str::to_owned));
+    }
+    Some(names)
+}
+
+/// Rejects the qualifiers, as in `-analyze:reverse`, that would have no effect.
+pub(super) fn check_qualifiers(words: &Words) -> Result<(), Failure> {
+    for (option, qualifier) in words.qualifiers() {
+        let is_supported = match option {
+            "af" | "autoformat" => qualifier.chars().all(|letter| "jlhVr,tng".contains(letter)),
+            "long" => ["long", "json", "xml"].contains(&qualifier),
+            "wide" | "debug" => true,
+            _ => false,
+        };
+        if !is_supported {
+            let text = format!("-{option}:{qualifier} is not supported; use -{option}");
+            return Err(Failure::Usage(text));
+        }
+    }
+    Ok(())
+}
+
+fn parsed(said: &str) -> Column {
+    Column {
+        format: None,
+        expression: said.parse().ok(),
+        said: said.to_owned(),
+    }
+}
+
+impl Printer {
+    /// `None`: nothing of the kind was asked for, and a table is.
+    pub(super) fn of(words: &Words, now: i64) -> Option<Self> {
+        let mut columns = Vec::new();
+        let mut letters = String::new();
+        for (format, attribute) in words.all("format").filter_map(|(_, taken)| match taken {
+            [format, attribute] => Some((format, attribute)),
+            _ => None,
+        }) {
+            columns.push(Column {
+                format: Some(unescaped(format)),
+                ..parsed(attribute)
+            });
+        }
+        for name in ["af", "autoformat"] {
+            for (behind, taken) in words.all(name) {
+                letters.push_str(behind);
+                columns.extend(taken.iter().map(|said| parsed(said)));
+            }
+        }
+        let has_form = |name| words.has(name) || words.all("long").any(|(form, _)| form == name);
+        let form = if !columns.is_empty() {
+            Form::Columns
+        } else if words.has("jsonl") {
+            Form::JsonLines
+        } else if has_form("json") {
+            Form::Json
+        } else if has_form("xml") {
+            Form::Xml
+        } else if words.has("long") {
+            Form::Long
+        } else {
+            return None;
+        };
+        let attributes = words.value("attributes").unwrap_or_default();
+        let attributes = attributes.split([',', ' ']).filter(|name| !name.is_empty());
+        Some(Self {
+            form,
+            attributes: attributes.map(str::to_owned).collect(),
+            columns,
+            letters,
+            printed: 0,
+            rows: Vec::new(),
+            surroundings: Surroundings {
+                now,
+                zone: jiff::tz::TimeZone::system(),
+                ..Surroundings::default()
+            },
+        })
+    }
+
+    /// The attributes that it prints; `None`: any.
+    pub(super) fn names(&self) -> Option<Vec<String>> {
+        if self.form != Form::Columns {
+            return Some(self.attributes.clone()).filter(|names| !names.is_empty());
+        }
+        let mut names = names(self.columns.iter().flat_map(|column| &column.expression))?;
+        if self.has('j') {
+            names.extend(["ClusterId", "ProcId"].map(str::to_owned));
+        }
+        Some(names)
+    }
+
+    fn has(&self, letter: char) -> bool {
+        self.letters.contains(letter)
+    }
+
+    /// The header and the rows of `-af:h`.
+    fn aligned_rows(&self) -> String {
+        let id = self.has('j').then(|| " ID".to_owned());
+        let names = self.columns.iter().map(|column| column.said.clone());
+        let header: Vec<String> = id.into_iter().chain(names).collect();
+        let mut widths = vec![0; header.len()];
+        let rows = std::iter::once(&header).chain(&self.rows);
+        for row in rows.clone() {
+            for (width, cell) in widths.iter_mut().zip(row) {
+                *width = cell.chars().count().max(*width);
+            }
+        }
+        let mut text = String::new();
+        for row in rows {
+            let cells = row.iter().zip(&widths);
+            let cells: Vec<String> = cells
+                .map(|(cell, width)| format!("{cell:<width$}"))
+                .collect();
+            text += &cells.join(self.between());
+            text.push('\n');
+        }
+        text
+    }
+
+    fn between(&self) -> &'static str {
+        match () {
+            () if self.has('n') && self.has('g') => "\n",
+            () if self.has('n') => "\n ",
+            () if self.has(',') => ", ",
+            () if self.has('t') => "\t",
+            () => " ",
+        }
+    }
+
+    /// Prints ads; true when no more are wanted.
+    pub(super) fn print(&mut self, output: &dyn Output, ads: &[Ad]) -> anyhow::Result<()> {
+        let mut out = String::new();
+        for ad in ads {
+            self.one(ad, &mut out);
+            self.printed += 1;
+        }
+        output.text(&out)
+    }
+
+    /// As [`Self::end`], but `condor_history` prints an empty JSON array if nothing matched.
+    pub(super) fn end_history(&self, output: &dyn Output) -> anyhow::Result<()> {
+        match (self.form, self.printed) {
+            (Form::Json, 0) => output.text("[\n]\n"),
+            _ => self.end(output),
+        }
+    }
+
+    /// What comes after the last one.
+    pub(super) fn end(&self, output: &dyn Output) -> anyhow::Result<()> {
+        match (self.form, self.printed) {
+            (Form::Columns, _) if self.has('h') => output.text(&self.aligned_rows()),
+            (Form::Json, 1..) => output.text("\n]\n"),
+            (Form::Xml, 0) => output
+                .text(XML_HEAD)
+                .and_then(|()| output.text("</classads>\n")),
+            (Form::Xml, _) => output.text("</classads>\n"),
+            _ => Ok(()),
+        }
+    }
+
+    fn one(&mut self, ad: &Ad, out: &mut String) {
+        let wanted = |name: &&str| {
+            self.attributes.is_empty()
+                || self.attributes.iter().any(|a| a.eq_ignore_ascii_case(name))
+        };
+        let attributes = ad.iter().filter(|(name, _)| wanted(name));
+        match self.form {
+            Form::Columns => self.columns(ad, out),
+            Form::Long => {
+                for (name, expression) in attributes {
+                    let _ = match expression {
+                        Expression::Literal(value) => writeln!(out, "{name} = {}", plain(value)),
+                        expression => writeln!(out, "{name} = {expression}"),
+                    };
+                }
+                out.push('\n');
+            }
+            Form::Json | Form::JsonLines => {
+                let members = attributes.map(json_member).collect::<Vec<_>>();
+                if self.form == Form::JsonLines {
+                    let _ = writeln!(out, "{{{}}}", members.join(", "));
+                } else {
+                    out.push_str(if self.printed == 0 { "[\n" } else { "\n,\n" });
+                    let _ = write!(out, "{{\n  {}\n}}", members.join(",\n  "));
+                }
+            }
+            Form::Xml => {
+                if self.printed == 0 {
+                    out.push_str(XML_HEAD);
+                }
+                out.push_str("<c>\n");
+                for (name, expression) in attributes {
+                    let _ = writeln!(
+                        out,
+                        "    <a n=\"{}\">{}</a>",
+                        escaped(name),
+                        xml(expression)
+                    );
+                }
+                out.push_str("</c>\n");
+            }
+        }
+    }
+
+    fn columns(&mut self, ad: &Ad, out: &mut String) {
+        let mut cells = Vec::new();
+        if self.has('j') {
+            let part = |name: &str| ad.get(name).map(ToString::to_string).unwrap_or_default();
+            let (cluster, proc) = (part("ClusterId"), part("ProcId"));
+            cells.push(match (self.has('l'), self.has('h')) {
+                (true, _) => format!("ID = {cluster}.{proc}"),
+                (false, true) => format!("{cluster:>4}.{proc:<3}"),
+                (false, false) => format!("{cluster}.{proc}"),
+            });
+        }
+        let mut is_formatted = false;
+        for column in &self.columns {
+            let value = column
+                .expression
+                .as_ref()
+                .map_or(Value::Error, |expression| {
+                    expression.evaluate(ad, None, &self.surroundings)
+                });
+            if let Some(format) = &column.format {
+                is_formatted = true;
+                out.push_str(&formatted(format, &value));
+                continue;
+            }
+            let raw = ad.get(&column.said).filter(|_| self.has('r'));
+            let text = match (raw, &value) {
+                (Some(Expression::Literal(value)), _) => plain(value),
+                (Some(expression), _) => expression.to_string(),
+                (None, Value::Text(text)) if !self.has('V') => text.to_string(),
+                (None, value) => plain(value),
+            };
+            cells.push(if self.has('l') {
+                format!("{} = {text}", column.said)
+            } else {
+                text
+            });
+        }
+        if is_formatted && cells.is_empty() {
+            return;
+        }
+        if self.has('h') {
+            return self.rows.push(cells);
+        }
+        if self.has('g') {
+            out.push('\n');
+        }
+        out.push_str(&cells.join(self.between()));
+        out.push('\n');
+    }
+}
+
+const XML_HEAD: &str =
+    "<?xml version=\"1.0\"?>\n<!DOCTYPE classads SYSTEM \"classads.dtd\">\n<classads>\n";
+
+fn escaped(text: &str) -> String {
+    let text = text.replace('&', "&amp;").replace('<', "&lt;");
+    text.replace('>', "&gt;").replace('"', "&quot;")
+}
+
+fn xml(expression: &Expression) -> String {
+    match expression {
+        Expression::Literal(Value::Int(n)) => format!("<i>{n}</i>"),
+        Expression::Literal(value @ Value::Real(_)) => format!("<r>{}</r>", plain(value)),
+        Expression::Literal(Value::Text(text)) => format!("<s>{}</s>", escaped(text)),
+        Expression::Literal(Value::Bool(is)) => {
+            format!("<b v=\"{}\"/>", if *is { "t" } else { "f" })
+        }
+        other => format!("<e>{}</e>", escaped(&other.to_string())),
+    }
+}
+
+fn json_member((name, expression): (&str, &Expression)) -> String {
+    format!("{}: {}", serde_json::Value::from(name), json(expression))
+}
+
+/// Only the escaped slashes of `"\/Expr(x)\/"` distinguish an expression from a string.
+fn json(expression: &Expression) -> String {
+    let joined = |parts: Vec<String>| parts.join(", ");
+    match expression {
+        Expression::Literal(Value::Int(n)) => n.to_string(),
+        Expression::Literal(Value::Real(x)) if x.is_finite() => {
+            serde_json::Value::from(*x).to_string()
+        }
+        Expression::Literal(Value::Text(text)) => serde_json::Value::from(&**text).to_string(),
+        Expression::Literal(Value::Bool(is)) => is.to_string(),
+        Expression::Literal(Value::Undefined) => "null".to_owned(),
+        Expression::List(items) => format!("[{}]", joined(items.iter().map(json).collect())),
+        Expression::Ad(ad) => format!("{{{}}}", joined(ad.iter().map(json_member).collect())),
+        other => {
+            let quoted = serde_json::Value::from(other.to_string()).to_string();
+            let escaped = quoted.get(1..quoted.len() - 1).unwrap_or_default();
+            format!("\"\\/Expr({escaped})\\/\"")
+        }
+    }
+}
+
+/// Numbers as people write them.
+fn plain(value: &Value) -> String {
+    match value {
+        Value::Real(x) if x.fract() == 0.0 && x.abs() < 1e15 => format!("{x:.1}"),
+        Value::Real(x) => x.to_string(),
+        value => value.to_string(),
+    }
+}
+
+fn unescaped(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    let mut chars = text.chars();
+    while let Some(c) = chars.next() {
+        match (c, c == '\\') {
+            (_, true) => match chars.next() {
+                Some('n') => out.push('\n'),
+                Some('t') => out.push('\t'),
+                Some('r') => out.push('\r'),
+                Some(other) => out.push(other),
+                None => out.push('\\'),
+            },
+            (c, false) => out.push(c),
+        }
+    }
+    out
+}
+
+/// What `printf` makes of one value; nothing when there is none and the format wants one.
+#[expect(clippy::cast_possible_truncation, reason = "as printf does")]
+fn formatted(format: &str, value: &Value) -> String {
+    let Some((before, rest)) = format.split_once('%') else {
+        return format.to_owned();
+    };
+    if let Some(rest) = rest.strip_prefix('%') {
+        return format!("{before}%{}", formatted(rest, value));
+    }
+    let at = rest.find(|c: char| c.is_ascii_alphabetic() && c != 'l' && c != 'h');
+    let Some((spec, rest)) = at.map(|at| rest.split_at(at)) else {
+        return format.to_owned();
+    };
+    let kind = rest.chars().next().unwrap_or('s');
+    let after = rest.get(1..).unwrap_or_default();
+    let spec = spec.trim_end_matches(['l', 'h']);
+    let (width, precision) = spec.split_once('.').unwrap_or((spec, ""));
+    let precision: Option<usize> = precision.parse().ok();
+    let text = match (kind, value) {
+        (_, Value::Undefined | Value::Error) if kind != 'v' && kind != 'V' => return String::new(),
+        ('d' | 'i' | 'u', value) => match value.as_f64() {
+            Some(number) => format!("{}", number as i64),
+            None => return String::new(),
+        },
+        ('x', value) => format!("{:x}", value.as_i64().unwrap_or(0)),
+        ('f' | 'F' | 'e' | 'g', value) => match value.as_f64() {
+            Some(number) => real(kind, number, precision.unwrap_or(6)),
+            None => return String::new(),
+        },
+        ('s' | 'v', Value::Text(text)) => match precision {
+            Some(most) => text.chars().take(most).collect(),
+            None => text.to_string(),
+        },
+        (_, value) => plain(value),
+    };
+    let left = width.starts_with('-');
+    let zeros = width.starts_with('0');
+    let width: usize = width
+        .trim_start_matches(['-', '+', ' '])
+        .parse()
+        .unwrap_or(0);
+    let text = match (left, zeros) {
+        (true, _) => format!("{text:<width$}"),
+        (false, true) => format!("{text:0>width$}"),
+        (false, false) => format!("{text:>width$}"),
+    };
+    format!("{before}{text}{}", after.replace("%%", "%"))
+}
+
+/// `%f`, `%e` and `%g`.
+fn real(kind: char, number: f64, precision: usize) -> String {
+    let decimals = precision.saturating_sub(usize::from(kind == 'g'));
+    let scientific = format!("{number:.decimals$e}");
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+    let exponent: isize = exponent.parse().unwrap_or(0);
+    let trimmed = |text: &str| match text.split_once('.') {
+        Some(_) => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
+        None => text.to_owned(),
+    };
+    match (kind, decimals.checked_add_signed(-exponent)) {
+        ('e', _) => format!("{mantissa}e{exponent:+03}"),
+        ('g', Some(decimals)) if exponent >= -4 => trimmed(&format!("{number:.decimals$}")),
+        ('g', _) => format!("{}e{exponent:+03}", trimmed(mantissa)),
+        _ => format!("{number:.precision$}"),
+    }
+}
+
+/// An expression on the command line.
+pub(super) fn expression(text: &str) -> Result<Expression, Failure> {
+    text.parse()
+        .map_err(|error| Failure::Usage(format!("{text:?} is no ClassAd expression: {error}")))
+}
+
+/// `-constraint`.
+///
+/// # Errors
+/// [`Failure::Usage`]: it is no expression.
+pub(super) fn constraint(words: &Words) -> Result<Option<Expression>, Failure> {
+    let mut all = None;
+    for (_, said) in words.all("constraint") {
+        let said = said.first().map(String::as_str).unwrap_or_default();
+        let read = expression(said)?;
+        all = Some(match all {
+            None => read,
+            Some(before) => format!("({before}) && ({read})")
+                .parse()
+                .map_err(|_| Failure::Usage("the constraints are too long".to_owned()))?,
+        });
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn printed(line: &[&str], ad: &str) -> String {
+        let known: Vec<_> = OPTIONS.to_vec();
+        let words = line.iter().map(|word| (*word).to_owned()).collect();
+        let words = Words::read(words, &known).unwrap();
+        let ad = Ad::from_lines(ad).unwrap();
+        let mut out = String::new();
+        Printer::of(&words, 0).unwrap().one(&ad, &mut out);
+        out
+    }
+
+    const JOB: &str = "ClusterId = 7\nProcId = 0\nJobStatus = 2\nRemoteHost = \"slot1@n1\"\nX = 1.5\n\
+                       Requirements = Memory > 3";
+
+    #[test]
+    fn programs_find_what_they_look_for() {
+        for (line, expected) in [
+            (&["-af:jr", "JobStatus"][..], "7.0 2\n"),
+            (&["-af", "JobStatus", "Nothing", "X"], "2 undefined 1.5\n"),
+            (
+                &["-af:lng", "ClusterId", "RemoteHost"],
+                "\nClusterId = 7\nRemoteHost = slot1@n1\n",
+            ),
+            (
+                &["-af:V,", "RemoteHost", "JobStatus + 1"],
+                "\"slot1@n1\", 3\n",
+            ),
+            (
+                &[
+                    "-format",
+                    "%s, ",
+                    "JobStatus",
+                    "-format",
+                    "%s",
+                    "RemoteHost",
+                    "-format",
+                    "\\n",
+                    "True",
+                ],
+                "2, slot1@n1\n",
+            ),
+            (
+                &["-format", "%s;", "Nothing", "-format", "%05d|", "ClusterId"],
+                "00007|",
+            ),
+            (
+                &["-format", "%-4s|", "JobStatus", "-format", "%.2f", "X"],
+                "2   |1.50",
+            ),
+            (
+                &[
+                    "-format", "%%%e|", "X", "-format", "%g|", "X", "-format", "%g", "X * 1e6",
+                ],
+                "%1.500000e+00|1.5|1.5e+06",
+            ),
+            (
+                &["-long", "-attributes", "procid,x"],
+                "ProcId = 0\nX = 1.5\n\n",
+            ),
+            (
+                &["-jsonl", "-attributes", "Requirements"],
+                "{\"Requirements\": \"\\/Expr(Memory > 3)\\/\"}\n",
+            ),
+        ] {
+            assert_eq!(printed(line, JOB), expected, "{line:?}");
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! `condor_submit`.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use allotment_proto::allot::JobView;
+
+use super::Pool;
+use super::words::{Takes, Words};
+use crate::client::submit::{Source, assembled, expand, submitted};
+use crate::client::{Failure, Output};
+use crate::core::job_ad;
+use crate::submit::{Form, Submission, spec};
+
+/// What it takes.
+pub(super) const OPTIONS: &[(&str, Takes)] = &[
+    ("append", Takes::Words(1)),
+    ("batch-name", Takes::Words(1)),
+    ("terse", Takes::Nothing),
+    ("verbose", Takes::Nothing),
+    ("queue", Takes::All),
+    ("spool", Takes::Nothing),
+    ("remote", Takes::Words(1)),
+    ("dry-run", Takes::Words(1)),
+    ("dump", Takes::Words(1)),
+    ("maxjobs", Takes::Words(1)),
+    ("factory", Takes::Nothing),
+    ("single-cluster", Takes::Nothing),
+    ("disable", Takes::Nothing),
+    ("unused", Takes::Nothing),
+    ("stm", Takes::Words(1)),
+    ("file", Takes::Words(1)),
+];
+
+pub(super) async fn run(
+    ctx: &dyn Pool,
+    output: &dyn Output,
+    words: &Words,
+) -> anyhow::Result<ExitCode> {
+    let (settings, files): (Vec<&String>, Vec<&String>) = words
+        .rest
+        .iter()
+        .partition(|word| word.contains('=') && !Path::new(word).exists());
+    let settings: Vec<String> = settings.into_iter().cloned().collect();
+    let mut files: Vec<&str> = words
+        .value("file")
+        .into_iter()
+        .chain(files.into_iter().map(String::as_str))
+        .collect();
+    if files.is_empty() {
+        files.push("-");
+    }
+    for file in files {
+        submit(ctx, output, words, &settings, file).await?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn submit(
+    ctx: &dyn Pool,
+    output: &dyn Output,
+    words: &Words,
+    settings: &[String],
+    file: &str,
+) -> anyhow::Result<ExitCode> {
+    let mut source = Source::read(Path::new(file))?;
+    source.grows = true;
+    source.is_factory = words.has("factory");
+    source.spools = words.has("spool") || words.has("remote");
+    let mut appended: Vec<String> = words
+        .all("append")
+        .flat_map(|(_, taken)| taken.first().cloned())
+        .collect();
+    let name = words.value("batch-name");
+    appended.extend(name.map(|name| format!("batch_name = {name}")));
+    source.text = assembled(settings, &source.text, &appended, false);
+    for (_, taken) in words.all("queue") {
+        source.text += &format!("queue {}\n", taken.join(" "));
+    }
+    let dump_to = words.value("dry-run").or_else(|| words.value("dump"));
+    let form = dump_to.map_or(Form::Sample, |_| Form::Changes);
+    let first_look = expand(&source, 1, form)?;
+    let warnings = first_look.warnings.iter();
+    for warning in warnings {
+        output.error_bytes(format!("\nWARNING: {}, {warning}\n", source.name).as_bytes());
+    }
+    if let Some(most) = words.number("maxjobs")?
+        && first_look.jobs() > most
+    {
+        let text = format!(
+            "the file makes {} jobs, and -maxjobs says {most}",
+            first_look.jobs()
+        );
+        return Err(Failure::Usage(text).into());
+    }
+    if let Some(place) = dump_to {
+        return dump(output, &first_look, place);
+    }
+    let mut templates = first_look.clusters.iter().map(|cluster| &cluster.template);
+    let is_late = source.is_factory || templates.any(spec::is_late);
+    let mut batch = ctx.connect().await?;
+    let clusters = submitted(&mut batch, &source, first_look).await?;
+    if words.has("verbose")
+        && let Some(first) = clusters.first()
+    {
+        let head = |view: &JobView| format!("** Proc {}.{}:\n", view.cluster, view.proc);
+        output.text(&ads(&expand(&source, first.cluster, Form::Changes)?, head))?;
+    }
+    if words.has("terse") {
+        for cluster in clusters {
+            let (id, last) = (cluster.cluster, cluster.jobs.saturating_sub(1));
+            output.line(&format!("{id}.0 - {id}.{last}"))?;
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
+    let jobs: u32 = clusters.iter().map(|cluster| cluster.jobs).sum();
+    let dots = ".".repeat(usize::try_from(jobs).unwrap_or(1).clamp(1, 1000));
+    let dots = if is_late { "" } else { &dots };
+    output.line(&format!("Submitting job(s){dots}"))?;
+    for cluster in clusters {
+        let (id, jobs) = (cluster.cluster, cluster.jobs);
+        output.line(&format!("{jobs} job(s) submitted to cluster {id}."))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The ads of the jobs, each below its `head`.
+fn ads(submission: &Submission, head: impl Fn(&JobView) -> String) -> String {
+    let mut text = String::new();
+    for cluster in &submission.clusters {
+        let mut proc = 0;
+        for run in &cluster.procs {
+            for _ in 0..run.count {
+                let spec = spec::of_proc(&cluster.template, run.changes.as_ref(), proc);
+                let view = JobView {
+                    cluster: cluster.cluster.unwrap_or(1),
+                    proc,
+                    owner: cluster.owner.clone(),
+                    batch_name: cluster.batch_name.clone(),
+                    ..job_ad::submitted(&spec)
+                };
+                text.push_str(&head(&view));
+                for (name, expression) in job_ad::of(&view, 0.0).iter() {
+                    text.push_str(&format!("{name} = {expression}\n"));
+                }
+                text.push('\n');
+                proc += 1;
+            }
+        }
+    }
+    text
+}
+
+/// `-dry-run`.
+fn dump(output: &dyn Output, submission: &Submission, place: &str) -> anyhow::Result<ExitCode> {
+    let text = ads(submission, |_| String::new());
+    if place == "-" {
+        output.text(&text)?;
+    } else {
+        std::fs::write(place, text)?;
+    }
+    let jobs = submission.jobs();
+    output.line(&format!(
+        "Dry-Run job(s){}",
+        ".".repeat(jobs.clamp(1, 1000))
+    ))?;
+    output.line(&format!("{jobs} job(s) dry-run to cluster 1."))?;
+    Ok(ExitCode::SUCCESS)
+}

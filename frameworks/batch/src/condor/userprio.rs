@@ -1,0 +1,96 @@
+//! `condor_userprio`: who gets how much, the best priority first.
+
+use std::process::ExitCode;
+
+use allotment_proto::allot::SetAccountRequest;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+use super::Pool;
+use super::words::{Takes, Words};
+use crate::client::{Failure, Output, account};
+
+/// What it takes.
+pub(super) const OPTIONS: &[(&str, Takes)] = &[
+    ("allusers", Takes::Nothing),
+    ("all", Takes::Nothing),
+    ("setfactor", Takes::Words(2)),
+    ("setceiling", Takes::Words(2)),
+    ("usage", Takes::Nothing),
+    ("grouporder", Takes::Nothing),
+];
+
+pub(super) async fn run(
+    ctx: &dyn Pool,
+    output: &dyn Output,
+    words: &Words,
+) -> anyhow::Result<ExitCode> {
+    let mut batch = ctx.connect().await?;
+    if let Some((_, [name, factor])) = words.all("setfactor").next_back() {
+        let number = factor.parse().map_err(|_| {
+            Failure::Usage(format!("{factor:?} is no factor; give a number from 1 on"))
+        })?;
+        let request = SetAccountRequest {
+            name: name.split('@').next().unwrap_or(name).to_owned(),
+            factor: Some(number),
+            ..SetAccountRequest::default()
+        };
+        account::set(&mut batch, request).await?;
+        output.line(&format!(
+            "The priority factor of {name} was set to {number:.6}"
+        ))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if let Some((_, [name, cores])) = words.all("setceiling").next_back() {
+        let quota = cores.parse().map_err(|_| {
+            Failure::Usage(format!("{cores:?} is no number of cores; -1 is no ceiling"))
+        })?;
+        let request = SetAccountRequest {
+            name: name.split('@').next().unwrap_or(name).to_owned(),
+            quota: Some(quota),
+            ..SetAccountRequest::default()
+        };
+        account::set(&mut batch, request).await?;
+        output.line(&format!("The ceiling of {name} was set to {cores}"))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut accounts = account::all(&mut batch).await?;
+    if words.has("grouporder") {
+        accounts.sort_by(|a, b| a.name.cmp(&b.name));
+    }
+    let now = Timestamp::now().to_zoned(TimeZone::system());
+    let width = accounts.iter().map(|account| account.name.chars().count());
+    let width = width.max().unwrap_or(0).max(18);
+    let line = format!("{:-<width$} ------------ --------- ------ ------------", "");
+    let mut text = format!(
+        "Last Priority Update: {}\n{:<width$}    Effective   Priority   Res   Total Usage\n\
+         {:<width$}     Priority    Factor   In Use (wghted-hrs)\n{line}\n",
+        now.strftime("%m/%d %H:%M"),
+        "",
+        "User Name"
+    );
+    let (mut cores, mut hours) = (0.0, 0.0);
+    for account in &accounts {
+        // Groups have what those in them have.
+        if !account.name.contains('.') {
+            cores += account.cores;
+        }
+        hours += account.core_seconds / 3600.0;
+        text += &format!(
+            "{:<width$} {:>12.2} {:>9.2} {:>6} {:>12.2}\n",
+            account.name,
+            account.priority,
+            account.factor,
+            account.cores,
+            account.core_seconds / 3600.0
+        );
+    }
+    text += &format!(
+        "{line}\n{:<width$} {:>12} {:>9} {cores:>6} {hours:>12.2}\n",
+        format!("Number of users: {}", accounts.len()),
+        "",
+        ""
+    );
+    output.text(&text)?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,108 @@
+//! `JOBSTATE_LOG`: a line for each event of each node, as Pegasus' monitors read it.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+
+use jiff::Timestamp;
+
+use crate::dag::Graph;
+use crate::dag::manager::Input;
+
+#[derive(Debug, Default)]
+pub(super) struct Jobstate {
+    file: Option<File>,
+    /// The number of the latest try of any node, also of earlier runs.
+    last: u64,
+    /// By node: the number of its try, and its cluster.
+    tries: BTreeMap<usize, (u64, Option<u32>)>,
+}
+
+impl Jobstate {
+    pub(super) fn open(graph: &Graph) -> io::Result<Self> {
+        let Some(name) = &graph.jobstate_log else {
+            return Ok(Self::default());
+        };
+        let mut file = File::options()
+            .read(true)
+            .append(true)
+            .create(true)
+            .open(name)?;
+        let mut text = String::new();
+        file.read_to_string(&mut text)?;
+        let last = text
+            .lines()
+            .filter_map(|line| line.rsplit(' ').next()?.parse().ok())
+            .max();
+        Ok(Self {
+            file: Some(file),
+            last: last.unwrap_or(0),
+            tries: BTreeMap::new(),
+        })
+    }
+
+    /// Nobody waits for it.
+    fn line(&mut self, text: &str) {
+        if let Some(file) = &mut self.file {
+            let _unwritable =
+                file.write_all(format!("{} {text}\n", Timestamp::now().as_second()).as_bytes());
+        }
+    }
+
+    /// An event of the whole graph.
+    pub(super) fn internal(&mut self, event: &str) {
+        self.line(&format!("INTERNAL *** {event} ***"));
+    }
+
+    /// The node's next event belongs to a new try.
+    pub(super) fn begins(&mut self, at: usize) {
+        self.tries.remove(&at);
+    }
+
+    fn of(&mut self, at: usize) -> &mut (u64, Option<u32>) {
+        self.tries.entry(at).or_insert_with(|| {
+            self.last += 1;
+            (self.last, None)
+        })
+    }
+
+    pub(super) fn belongs(&mut self, at: usize, cluster: u32) {
+        self.of(at).1 = Some(cluster);
+    }
+
+    fn event(&mut self, graph: &Graph, at: usize, event: &str, value: Option<i32>) {
+        if self.file.is_none() {
+            return;
+        }
+        let (number, cluster) = *self.of(at);
+        let job = || cluster.map_or_else(|| "-".to_owned(), |cluster| format!("{cluster}.0"));
+        let about = value.map_or_else(job, |value| value.to_string());
+        self.line(&format!(
+            "{} {event} {about} - - {number}",
+            graph.nodes[at].name
+        ));
+    }
+
+    /// An event of a node, with its job where it has one.
+    pub(super) fn job(&mut self, graph: &Graph, at: usize, event: &str) {
+        self.event(graph, at, event, None);
+    }
+
+    pub(super) fn happened(&mut self, graph: &Graph, input: Input) {
+        let how =
+            |what: &str, code| format!("{what}_{}", if code == 0 { "SUCCESS" } else { "FAILURE" });
+        match input {
+            Input::Pre(at, code) => self.job(graph, at, &how("PRE_SCRIPT", code)),
+            Input::Jobs(at, code) => {
+                self.job(graph, at, "JOB_TERMINATED");
+                self.event(graph, at, &how("JOB", code), Some(code));
+            }
+            Input::Post(at, code) => {
+                self.job(graph, at, "POST_SCRIPT_TERMINATED");
+                self.job(graph, at, &how("POST_SCRIPT", code));
+            }
+            Input::Provisioned | Input::Stop | Input::Halt | Input::Resume | Input::Deferred(_) => {
+            }
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! What has happened to a graph, a line each, on disk before anything follows from it.
+
+use std::fs::{File, OpenOptions};
+use std::io::{Read as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use nix::fcntl::{Flock, FlockArg};
+
+use super::Submitted;
+use crate::client::Failure;
+use crate::dag::Graph;
+use crate::dag::manager::Input;
+
+/// A line.
+pub(crate) enum Entry {
+    /// Something ended: the node, and the input that says so of it.
+    Input(String, Box<dyn Fn(usize) -> Input>),
+    /// A node is about to be submitted as this cluster.
+    Submitted(String, Submitted),
+    /// The jobs of a node have ended: its next ones are others.
+    Ended(String),
+    /// This run writes the rescue file with this number.
+    Rescue(u32),
+}
+
+impl Entry {
+    pub(crate) const fn rescue(&self) -> Option<u32> {
+        match self {
+            Self::Rescue(number) => Some(*number),
+            Self::Input(..) | Self::Submitted(..) | Self::Ended(_) => None,
+        }
+    }
+}
+
+/// The file; locked, so that a graph runs once.
+#[derive(Debug)]
+pub(crate) struct Journal {
+    file: Flock<File>,
+    path: PathBuf,
+    /// Lines that are not there yet.
+    text: String,
+}
+
+fn entries(text: &str) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    // The last line of a crash may be half there.
+    let whole = text
+        .rfind('\n')
+        .map_or("", |end| text.get(..end).unwrap_or(""));
+    for line in whole.lines() {
+        let mut words = line.split(' ');
+        let (Some(kind), Some(name)) = (words.next(), words.next()) else {
+            continue;
+        };
+        let number: Option<i64> = words.next().and_then(|word| word.parse().ok());
+        let code = number.and_then(|n| i32::try_from(n).ok()).unwrap_or(0);
+        let name = name.to_owned();
+        let input: Box<dyn Fn(usize) -> Input> = match kind {
+            "pre" => Box::new(move |at| Input::Pre(at, code)),
+            "jobs" => {
+                entries.push(Entry::Ended(name.clone()));
+                Box::new(move |at| Input::Jobs(at, code))
+            }
+            "post" => Box::new(move |at| Input::Post(at, code)),
+            "provisioned" => Box::new(|_| Input::Provisioned),
+            "stop" => Box::new(|_| Input::Stop),
+            "halt" => Box::new(|_| Input::Halt),
+            "resume" => Box::new(|_| Input::Resume),
+            "deferred" => Box::new(Input::Deferred),
+            "rescue" => {
+                entries.extend(name.parse().ok().map(Entry::Rescue));
+                continue;
+            }
+            "submit" => {
+                let cluster = number.and_then(|n| u32::try_from(n).ok());
+                let factory_jobs = words.next().and_then(|word| word.parse().ok());
+                let submitted = cluster.map(|cluster| Submitted {
+                    cluster,
+                    factory_jobs,
+                });
+                entries.extend(submitted.map(|submitted| Entry::Submitted(name, submitted)));
+                continue;
+            }
+            _ => continue,
+        };
+        entries.push(Entry::Input(name, input));
+    }
+    entries
+}
+
+impl Journal {
+    /// Opens it, with what a run that was interrupted left.
+    pub(crate) fn open(graph: &Path, anew: bool) -> anyhow::Result<(Self, Vec<Entry>)> {
+        let mut path = graph.as_os_str().to_owned();
+        path.push(".journal");
+        let path = PathBuf::from(path);
+        let mut options = OpenOptions::new();
+        let file = options.create(true).read(true).append(true).open(&path);
+        let file = file.with_context(|| format!("cannot write {}", path.display()))?;
+        let mut file = Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|_| {
+            Failure::Usage(format!(
+                "{} runs already; `condor_q -nobatch` shows its jobs",
+                graph.display()
+            ))
+        })?;
+        let mut text = String::new();
+        if anew {
+            file.set_len(0)?;
+        } else {
+            file.read_to_string(&mut text)?;
+            // What comes next must not be glued to half a line.
+            file.set_len(text.rfind('\n').map_or(0, |end| end as u64 + 1))?;
+        }
+        let journal = Self {
+            file,
+            path,
+            text: String::new(),
+        };
+        Ok((journal, entries(&text)))
+    }
+
+    pub(super) fn note(&mut self, graph: &Graph, input: Input) {
+        let (kind, at, code) = match input {
+            Input::Pre(at, code) => ("pre", at, code),
+            Input::Jobs(at, code) => ("jobs", at, code),
+            Input::Post(at, code) => ("post", at, code),
+            Input::Provisioned => ("provisioned", 0, 0),
+            Input::Stop => ("stop", 0, 0),
+            Input::Halt => ("halt", 0, 0),
+            Input::Resume => ("resume", 0, 0),
+            Input::Deferred(at) => ("deferred", at, 0),
+        };
+        let name = graph.nodes.get(at).map_or("", |node| node.name.as_str());
+        self.text.push_str(&format!("{kind} {name} {code}\n"));
+    }
+
+    pub(super) fn submits(&mut self, graph: &Graph, at: usize, submitted: Submitted) {
+        let name = graph.nodes.get(at).map_or("", |node| node.name.as_str());
+        let cluster = submitted.cluster;
+        self.text.push_str(&match submitted.factory_jobs {
+            Some(n_jobs) => format!("submit {name} {cluster} {n_jobs}\n"),
+            None => format!("submit {name} {cluster}\n"),
+        });
+    }
+
+    pub(super) fn rescues(&mut self, number: u32) {
+        self.text.push_str(&format!("rescue {number}\n"));
+    }
+
+    /// Puts what was noted on disk.
+    pub(super) fn keep(&mut self) -> anyhow::Result<()> {
+        let text = std::mem::take(&mut self.text);
+        self.file.write_all(text.as_bytes())?;
+        Ok(self.file.sync_data()?)
+    }
+
+    /// The graph has ended: the next run begins anew.
+    pub(crate) fn remove(&self) -> anyhow::Result<()> {
+        Ok(std::fs::remove_file(&self.path)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_job_count_of_a_submission_is_optional() {
+        let submitted: Vec<_> = entries("submit a 7\nsubmit b 8 100\nsubmit c 9")
+            .into_iter()
+            .filter_map(|entry| match entry {
+                Entry::Submitted(_, one) => Some((one.cluster, one.factory_jobs)),
+                Entry::Input(..) | Entry::Ended(_) | Entry::Rescue(_) => None,
+            })
+            .collect();
+        assert_eq!(submitted, [(7, None), (8, Some(100))]);
+    }
+}

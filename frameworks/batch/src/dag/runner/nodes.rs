@@ -1,0 +1,224 @@
+//! A node's jobs: from its submit description to clusters of the queue.
+
+use allotment_classads::Value;
+use allotment_proto::allot::{ClusterSubmission, SubmitJobsRequest};
+use anyhow::Context as _;
+use tonic::Code;
+
+use super::{Active, Args, Driver, Submitted, graph_submission};
+use crate::client::Failure;
+use crate::client::submit::{assembled, let_grow};
+use crate::dag::manager::{Input, Stage};
+use crate::dag::{Description, Variable};
+use crate::submit::{self, Machine};
+
+/// So many nodes are submitted in one go, unless they take so many bytes.
+const AT_ONCE: usize = 500;
+const BYTES_AT_ONCE: usize = allotment_proto::MESSAGE_LEN_MAX / 4;
+/// What a node is worth whose jobs could not be submitted.
+pub(super) const NOT_SUBMITTED: i32 = -1001;
+/// A longer list of parents is left out of a node's ad.
+const PARENT_NAMES_LEN_MAX: usize = 2000;
+
+pub(super) fn n_jobs(cluster: &ClusterSubmission) -> u32 {
+    cluster.procs.iter().map(|run| run.count).sum()
+}
+
+/// How many of its jobs are in the queue right after submission.
+fn n_materialized(cluster: &ClusterSubmission) -> u32 {
+    let limits = [cluster.template.max_running, cluster.template.max_idle];
+    limits.into_iter().flatten().fold(n_jobs(cluster), u32::min)
+}
+
+impl Driver<'_> {
+    /// How many more jobs may wait in the queue.
+    fn room(&self) -> usize {
+        match self.manager.limits.idle {
+            0 => usize::MAX,
+            most => most.saturating_sub(self.n_idle),
+        }
+    }
+
+    /// Submits what may be submitted. Each is written down with its number first: after a crash that
+    /// number tells whether it was.
+    pub(super) async fn submit(&mut self) -> anyhow::Result<()> {
+        while let n @ 1.. = self.to_submit.len().min(AT_ONCE).min(self.room()) {
+            let mut ids = (self.queue.reserve(n).await?..).take(n);
+            let (mut nodes, mut failed, mut bytes) = (Vec::new(), Vec::new(), 0);
+            while self.room() > 0
+                && bytes < BYTES_AT_ONCE
+                && let Some(id) = ids.next()
+                && let Some(at) = self.to_submit.pop_front()
+            {
+                // The graph was ended meanwhile.
+                if self.manager.progress()[at].stage != Stage::Jobs {
+                    continue;
+                }
+                match described(self, at, id) {
+                    Ok(cluster) => {
+                        self.journal
+                            .submits(&self.manager.graph, at, Submitted::of(&cluster));
+                        self.clusters.insert(at, id);
+                        self.n_idle += n_materialized(&cluster) as usize;
+                        bytes += prost::Message::encoded_len(&cluster);
+                        nodes.push((at, cluster));
+                    }
+                    Err(problem) => failed.push((at, format!("{problem:#}"))),
+                }
+            }
+            self.journal.keep()?;
+            let mut unsure = Vec::new();
+            // Where all together are refused, each goes by itself, so that only those fail that are wrong.
+            if !nodes.is_empty() && self.send(&nodes).await?.is_some() {
+                for node @ (at, cluster) in &nodes {
+                    match self.send(std::slice::from_ref(node)).await? {
+                        // An earlier try got through, or the queue was restarted.
+                        Some(status)
+                            if status.code() == Code::AlreadyExists
+                                || status.message().starts_with(&format!(
+                                    "cluster id {} is not reserved",
+                                    cluster.cluster()
+                                )) =>
+                        {
+                            unsure.push((*at, Submitted::of(cluster)))
+                        }
+                        Some(status) => failed.push((*at, status.message().to_owned())),
+                        None => {}
+                    }
+                }
+            }
+            self.find(unsure).await?;
+            for (at, problem) in &failed {
+                self.reports
+                    .refused(&self.manager.graph, *at, problem, &*self.output);
+            }
+            self.take(
+                failed
+                    .iter()
+                    .map(|(at, _)| Input::Jobs(*at, NOT_SUBMITTED))
+                    .collect(),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Submits all of these or none; the refusal.
+    async fn send(
+        &mut self,
+        nodes: &[(usize, ClusterSubmission)],
+    ) -> anyhow::Result<Option<tonic::Status>> {
+        let request = || SubmitJobsRequest {
+            clusters: nodes.iter().map(|(_, cluster)| cluster.clone()).collect(),
+        };
+        if let Err(status) = self
+            .queue
+            .call(async |client| client.submit_jobs(request()).await)
+            .await?
+        {
+            return Ok(Some(status));
+        }
+        for (at, cluster) in nodes {
+            self.reports
+                .submitted(&self.manager.graph, *at, cluster.cluster());
+            self.active.insert(
+                cluster.cluster(),
+                Active::new(*at, n_jobs(cluster), Submitted::of(cluster)),
+            );
+        }
+        Ok(None)
+    }
+}
+
+/// The jobs of a node, as cluster `id`.
+fn described(driver: &Driver<'_>, at: usize, id: u32) -> anyhow::Result<ClusterSubmission> {
+    let (manager, args, own_job) = (&driver.manager, &driver.args, driver.own_job.as_ref());
+    let graph = &manager.graph;
+    let node = graph.nodes.get(at).context("there is no such node")?;
+    let base = args.file.file_name().unwrap_or_default().to_string_lossy();
+    let batch_name = own_job.map(|job| job.batch_name.clone());
+    let batch_name = batch_name.unwrap_or_else(|| format!("{base}+{}", args.id));
+    let batch_name = format!("batch_name = {batch_name}");
+    let folder = std::env::current_dir()?.join(&node.dir);
+    let (name, text) = match &node.description {
+        Description::Text(text) => (node.name.clone(), text.clone()),
+        Description::File(name) => {
+            let text = crate::client::files::text("the submit file", &folder.join(name))?;
+            (name.clone(), text)
+        }
+        Description::Graph(name) => {
+            let inner = Args {
+                file: name.into(),
+                rescue: None,
+                load_save: None,
+                settings: None,
+                also: Vec::new(),
+                ..args.clone()
+            };
+            let text = graph_submission(&inner, &folder, &["*".to_owned()])?;
+            let text = assembled(&[], &text, std::slice::from_ref(&batch_name), false);
+            std::fs::write(folder.join(inner.path(".condor.sub")), &text)?;
+            (name.clone(), text)
+        }
+    };
+    let progress = manager.progress().get(at).cloned().unwrap_or_default();
+    let parents = node.parents.iter().filter_map(|at| graph.nodes.get(*at));
+    let parents: Vec<&str> = parents.map(|node| node.name.as_str()).collect();
+    let parents = parents.join(",");
+    let (status, failed) = manager.status();
+    let mut before = vec![
+        format!("JOB = {}", node.name),
+        format!("RETRY = {}", progress.retry),
+        format!("DAG_STATUS = {status}"),
+        format!("FAILED_COUNT = {failed}"),
+        format!("DAG_PARENT_NAMES = {parents}"),
+        batch_name,
+        format!("NODE_NAME = {}", node.name),
+        format!("DAGManJobId = {}", args.id),
+        format!("+DAGNodeName = {}", Value::Text(node.name.as_str().into())),
+        format!("+DAGManJobId = {}", args.id),
+    ];
+    if parents.len() <= PARENT_NAMES_LEN_MAX {
+        let names = Value::Text(parents.into());
+        before.push(format!("+DAGParentNodeNames = {names}"));
+    }
+    let priority = node
+        .priority
+        .saturating_add(own_job.map_or(0, |job| job.priority));
+    if priority != 0 {
+        before.push(format!("priority = {priority}"));
+    }
+    let line = |variable: &Variable| format!("{} = {}", variable.name, variable.value);
+    let (last, first): (Vec<&Variable>, Vec<&Variable>) = node
+        .variables
+        .iter()
+        .partition(|variable| variable.last.unwrap_or(manager.limits.appends_variables));
+    before.extend(first.into_iter().map(line));
+    let last: Vec<String> = last.into_iter().map(line).collect();
+    let text = assembled(&before, &text, &last, true);
+    let machine = Machine::new(folder, jiff::Timestamp::now()).with_variables(&graph.environment);
+    let submission = submit::expand(&text, &name, &driver.owner, id, &machine);
+    let mut clusters = submission
+        .map_err(|error| Failure::Usage(format!("{name}, {error}")))?
+        .clusters;
+    match (clusters.pop(), clusters.is_empty()) {
+        (Some(mut cluster), true) if prost::Message::encoded_len(&cluster) <= 2 * BYTES_AT_ONCE => {
+            let log = std::path::absolute(args.path(".nodes.log"))?;
+            let template = &mut cluster.template;
+            template.dag_log = Some(log.display().to_string());
+            if template.accounting_group.is_none() {
+                template.accounting_group =
+                    own_job.and_then(|job| job.spec.as_ref()?.accounting_group.clone());
+            }
+            let_grow(template);
+            Ok(cluster)
+        }
+        (Some(_), true) => {
+            anyhow::bail!("the jobs of {name} take too many bytes to describe; split the node")
+        }
+        _ => Err(Failure::Usage(format!(
+            "{name} makes several clusters, and a node is one; give each executable a node"
+        ))
+        .into()),
+    }
+}

@@ -1,0 +1,163 @@
+//! The queue, for somebody who outlives its restarts.
+
+use std::time::Duration;
+
+use allotment_proto::allot::{
+    JobActionRequest, JobClusterView, JobId, JobSelection, JobView, ListClustersRequest,
+    ListHistoryRequest, ListHistoryResponse, ListJobsRequest, ReserveClustersRequest,
+    ShowJobRequest,
+};
+use tonic::{Code, Response, Status};
+
+use crate::client::{Batch, Client, Connect, Output};
+
+const AGAIN: Duration = Duration::from_millis(500);
+
+pub(super) struct Queue<'a> {
+    ctx: &'a dyn Connect,
+    output: &'a dyn Output,
+    pub(super) batch: Batch,
+}
+
+/// The whole of one cluster.
+pub(super) fn all_of(cluster: u32) -> JobSelection {
+    JobSelection {
+        clusters: vec![cluster],
+        ..JobSelection::default()
+    }
+}
+
+impl<'a> Queue<'a> {
+    /// A job waits for its queue; a person is told that there is none.
+    pub(super) async fn connect(
+        ctx: &'a dyn Connect,
+        output: &'a dyn Output,
+        is_job: bool,
+    ) -> anyhow::Result<Self> {
+        let mut is_said = false;
+        loop {
+            match ctx.connect().await {
+                Err(error) if is_job => {
+                    if !std::mem::replace(&mut is_said, true) {
+                        output.note(&format!("{error:#}"));
+                    }
+                    tokio::time::sleep(AGAIN).await;
+                }
+                connected => return connected.map(|batch| Self { ctx, output, batch }),
+            }
+        }
+    }
+
+    /// Calls until the queue answers, with yes or no.
+    pub(super) async fn call<T>(
+        &mut self,
+        call: impl AsyncFn(&mut Client) -> Result<Response<T>, Status>,
+    ) -> anyhow::Result<Result<T, Status>> {
+        let mut is_said = false;
+        loop {
+            match call(&mut self.batch.client).await {
+                // What the queue itself says has no source.
+                Err(status)
+                    if matches!(status.code(), Code::Unavailable | Code::Cancelled)
+                        || std::error::Error::source(&status).is_some() => {}
+                answer => return Ok(answer.map(Response::into_inner)),
+            }
+            if !std::mem::replace(&mut is_said, true) {
+                self.output
+                    .note("the queue does not answer; the graph goes on when it is back");
+            }
+            if tokio::time::timeout(AGAIN, tokio::signal::ctrl_c())
+                .await
+                .is_ok()
+            {
+                anyhow::bail!("interrupted; the same command goes on where the graph is");
+            }
+            if let Ok(batch) = self.ctx.connect().await {
+                self.batch = batch;
+            }
+        }
+    }
+
+    async fn ask<T>(
+        &mut self,
+        call: impl AsyncFn(&mut Client) -> Result<Response<T>, Status>,
+    ) -> anyhow::Result<T> {
+        self.call(call)
+            .await?
+            .map_err(|status| self.batch.refused(&status))
+    }
+
+    /// The first of so many cluster numbers.
+    pub(super) async fn reserve(&mut self, n: usize) -> anyhow::Result<u32> {
+        let request = ReserveClustersRequest {
+            count: u32::try_from(n)?,
+        };
+        Ok(self
+            .ask(async |client| client.reserve_clusters(request).await)
+            .await?
+            .first)
+    }
+
+    pub(super) async fn clusters(&mut self) -> anyhow::Result<Vec<JobClusterView>> {
+        Ok(self
+            .ask(async |client| client.list_clusters(ListClustersRequest {}).await)
+            .await?
+            .clusters)
+    }
+
+    /// All pages of the history in one, unless the request has a limit.
+    pub(super) async fn history(
+        &mut self,
+        mut request: ListHistoryRequest,
+    ) -> anyhow::Result<ListHistoryResponse> {
+        let mut all = ListHistoryResponse::default();
+        loop {
+            let page = self
+                .ask(async |client| client.list_history(request.clone()).await)
+                .await?;
+            all.next_since = all.next_since.or(page.next_since);
+            all.jobs.extend(page.jobs);
+            if !page.more || request.limit.is_some() {
+                return Ok(all);
+            }
+            request.before = page.next_before;
+        }
+    }
+
+    /// The first unfinished job of a cluster, with its description. Waits for the queue.
+    pub(super) async fn job(&mut self, cluster: u32) -> anyhow::Result<Option<JobView>> {
+        let request = ListJobsRequest {
+            selection: Some(all_of(cluster)),
+            whole: Some(true),
+            limit: Some(1),
+            ..ListJobsRequest::default()
+        };
+        let mut page = self
+            .ask(async |client| client.list_jobs(request.clone()).await)
+            .await?;
+        Ok(page.jobs.pop())
+    }
+
+    /// The first job of a cluster, if the queue answers now.
+    pub(super) async fn first_job(&mut self, cluster: u32) -> Option<JobView> {
+        let job = JobId { cluster, proc: 0 };
+        self.batch
+            .client
+            .show_job(ShowJobRequest { job })
+            .await
+            .ok()
+            .map(Response::into_inner)
+    }
+
+    /// Removes what is left of a cluster; it may have ended this moment.
+    pub(super) async fn remove(&mut self, cluster: u32) -> anyhow::Result<()> {
+        let request = JobActionRequest {
+            selection: all_of(cluster),
+            reason: Some("removed by its DAG".to_owned()),
+            ..JobActionRequest::default()
+        };
+        self.call(async |client| client.remove_jobs(request.clone()).await)
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,83 @@
+//! The job that runs a graph, for `condor_submit_dag` and for nested graphs.
+
+use std::path::Path;
+
+use super::{Args, INTERRUPTED};
+use crate::client::Failure;
+use crate::client::files::base_name;
+
+/// The submit file of a job that runs a graph in `folder`. It runs where that folder is, and again when
+/// it was interrupted: then it finds what it had done.
+pub(crate) fn graph_submission(
+    args: &Args,
+    folder: &Path,
+    inherited: &[String],
+) -> anyhow::Result<String> {
+    const VARIABLES: &str = "ALLOT_BATCH, ALLOT_MASTER, ALLOT_CREDENTIALS, XDG_CONFIG_HOME, PATH, HOME, USER, \
+                             PYTHONPATH, PERL*, PEGASUS_*, TZ, LANG, LC_ALL, _CONDOR_DAGMAN_*";
+    let file = args.file.to_string_lossy();
+    for name in [
+        Some(&*file),
+        args.settings.as_deref(),
+        args.load_save.as_deref(),
+        args.log_dir.as_deref(),
+    ]
+    .into_iter()
+    .flatten()
+    .chain(args.also.iter().map(String::as_str))
+    {
+        if name.contains(['\'', '"']) || name.contains(char::is_whitespace) {
+            return Err(Failure::Usage(format!(
+                "{name:?} has blanks or quotes in its name; rename it"
+            ))
+            .into());
+        }
+    }
+    let program = std::env::current_exe()?;
+    let numbers = [
+        ("max-jobs", args.max_jobs),
+        ("max-idle", args.max_idle),
+        ("max-pre", args.max_pre),
+        ("max-post", args.max_post),
+        ("rescue", args.rescue.map(|n| n as usize)),
+    ];
+    let numbers = numbers.map(|(name, number)| (name, number.map(|n| n.to_string())));
+    let options = numbers.into_iter().chain([
+        ("settings", args.settings.clone()),
+        ("load-save", args.load_save.clone()),
+        ("log-dir", args.log_dir.clone()),
+    ]);
+    let mut more: String = options
+        .chain(args.also.iter().map(|file| ("also", Some(file.clone()))))
+        .filter_map(|(name, value)| Some(format!(" --{name} {}", value?)))
+        .collect();
+    if args.always_run_post {
+        more += " --always-run-post";
+    }
+    if args.dont_always_run_post {
+        more += " --dont-always-run-post";
+    }
+    Ok(format!(
+        "# Runs {file}; made by condor_submit_dag.\n\
+         executable = {}\n\
+         transfer_executable = false\n\
+         universe = scheduler\n\
+         initialdir = {}\n\
+         arguments = \"job dag {file} --id $(ClusterId){more}\"\n\
+         getenv = {}\n\
+         output = {file}.lib.out\n\
+         error = {file}.lib.err\n\
+         log = {file}.dagman.log\n\
+         request_memory = 256\n\
+         on_exit_remove = ExitBySignal =!= true && ExitCode =!= {INTERRUPTED}\n\
+         batch_name = {}+$(ClusterId)\n\
+         +DAGManJob = true\n\
+         queue\n",
+        program.display(),
+        folder.display(),
+        inherited
+            .iter()
+            .fold(VARIABLES.to_owned(), |all, name| format!("{all}, {name}")),
+        base_name(&file),
+    ))
+}

@@ -1,0 +1,268 @@
+//! What becomes of the jobs that a graph has in the queue.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_proto::allot::{ClusterSubmission, JobSelection, JobView, ListHistoryRequest};
+
+use super::Driver;
+use crate::dag::manager::{Input, Order};
+use crate::submit::spec::is_late;
+
+/// What a node is worth whose jobs were removed.
+const REMOVED: i32 = -1002;
+/// The attribute and value by which a provisioner says that it is ready.
+const PROVISIONED: (&str, &str) = ("ProvisionerState", "2");
+
+/// The cluster that a node is submitted as.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Submitted {
+    pub(super) cluster: u32,
+    /// With late materialization, the number of its jobs. The history cannot tell it, because jobs
+    /// that are removed before they materialize never appear there.
+    pub(super) factory_jobs: Option<u32>,
+}
+
+impl Submitted {
+    pub(super) fn of(cluster: &ClusterSubmission) -> Self {
+        Self {
+            cluster: cluster.cluster(),
+            factory_jobs: is_late(&cluster.template).then(|| super::nodes::n_jobs(cluster)),
+        }
+    }
+}
+
+/// How the jobs of a node ended, for its POST script.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Outcome {
+    pub(super) n_jobs: u32,
+    pub(super) n_aborted: u32,
+    /// The number of jobs by exit code.
+    pub(super) codes: BTreeMap<i32, u32>,
+}
+
+impl Outcome {
+    fn add(&mut self, job: &JobView) {
+        if job.state == "removed" {
+            self.n_aborted += 1;
+        } else {
+            *self.codes.entry(worth(job)).or_default() += 1;
+        }
+    }
+}
+
+/// A node's jobs in the queue.
+#[derive(Debug, Default)]
+pub(super) struct Active {
+    pub(super) at: usize,
+    outcome: Outcome,
+    is_factory: bool,
+    /// By number: after a crash an end may be seen twice.
+    ended: BTreeSet<u32>,
+    pub(super) idle: u32,
+    pub(super) held: u32,
+    has_run: bool,
+}
+
+impl Active {
+    pub(super) fn new(at: usize, n_jobs: u32, submitted: Submitted) -> Self {
+        Self {
+            at,
+            outcome: Outcome {
+                n_jobs: submitted.factory_jobs.unwrap_or(n_jobs),
+                ..Outcome::default()
+            },
+            is_factory: submitted.factory_jobs.is_some(),
+            ..Self::default()
+        }
+    }
+
+    /// How many of its jobs have not ended.
+    pub(super) fn n_queued(&self) -> usize {
+        (self.outcome.n_jobs as usize).saturating_sub(self.ended.len())
+    }
+}
+
+impl Driver<'_> {
+    /// Lets the next look begin behind all that has ended.
+    pub(super) async fn mark(&mut self) -> anyhow::Result<()> {
+        let request = ListHistoryRequest {
+            limit: Some(1),
+            ..ListHistoryRequest::default()
+        };
+        self.since = self.queue.history(request).await?.next_since();
+        Ok(())
+    }
+
+    /// What has happened since the last look.
+    pub(super) async fn look(&mut self) -> anyhow::Result<Vec<Input>> {
+        let mut inputs = Vec::new();
+        if let Some(cluster) = self.manager.awaited().and_then(|at| self.clusters.get(&at))
+            && let Some(job) = self.queue.first_job(*cluster).await
+            && job.attributes.iter().any(|one| {
+                one.name.eq_ignore_ascii_case(PROVISIONED.0) && one.value == PROVISIONED.1
+            })
+        {
+            inputs.push(Input::Provisioned);
+        }
+        let gone = self.survey().await?;
+        let request = ListHistoryRequest {
+            since: Some(self.since),
+            ..ListHistoryRequest::default()
+        };
+        let ends = self.queue.history(request).await?;
+        self.since = ends.next_since.unwrap_or(self.since);
+        inputs.extend(self.ended(&ends.jobs).await?);
+        // Their materialized jobs succeeded, and the others were removed.
+        inputs.extend(gone.into_iter().filter_map(|id| self.close(id, REMOVED)));
+        Ok(inputs)
+    }
+
+    /// Which of its jobs wait, run and are held, where anything follows from that. Returns the
+    /// clusters with late materialization that have left the queue.
+    async fn survey(&mut self) -> anyhow::Result<BTreeSet<u32>> {
+        let graph = &self.manager.graph;
+        let factories = self.active.iter().filter(|(_, active)| active.is_factory);
+        let mut gone: BTreeSet<u32> = factories.map(|(cluster, _)| *cluster).collect();
+        let has_script = self
+            .active
+            .values()
+            .any(|active| graph.nodes[active.at].hold.is_some());
+        let has_report = graph.jobstate_log.is_some() || graph.status_file.is_some();
+        if self.manager.limits.idle == 0 && !has_report && !has_script && gone.is_empty() {
+            return Ok(gone);
+        }
+        self.n_idle = 0;
+        for cluster in self.queue.clusters().await? {
+            let Some(active) = self.active.get_mut(&cluster.cluster) else {
+                continue;
+            };
+            gone.remove(&cluster.cluster);
+            let (at, graph) = (active.at, &self.manager.graph);
+            active.idle = cluster.idle.saturating_sub(cluster.unmaterialized());
+            active.is_factory |= cluster.unmaterialized() > 0;
+            self.n_idle += (active.idle + cluster.held) as usize;
+            if cluster.running > 0 && !std::mem::replace(&mut active.has_run, true) {
+                self.reports.jobstate.job(graph, at, "EXECUTE");
+            }
+            let before = std::mem::replace(&mut active.held, cluster.held);
+            if cluster.held < before {
+                self.reports.jobstate.job(graph, at, "JOB_RELEASED");
+            } else if cluster.held > before {
+                self.reports.jobstate.job(graph, at, "JOB_HELD");
+                self.script(at, graph.nodes[at].hold.clone(), None);
+            }
+        }
+        Ok(gone)
+    }
+
+    /// Stops watching a cluster; the input that ends its node's jobs with `value`.
+    fn close(&mut self, cluster: u32, value: i32) -> Option<Input> {
+        let mut active = self.active.remove(&cluster)?;
+        if self.manager.graph.nodes[active.at].post.is_some() {
+            active.outcome.n_aborted += u32::try_from(active.n_queued()).unwrap_or(0);
+            self.outcomes.insert(active.at, active.outcome);
+        }
+        Some(Input::Jobs(active.at, value))
+    }
+
+    /// The jobs of these clusters that have ended, the newest first.
+    async fn past(&mut self, clusters: Vec<u32>) -> anyhow::Result<Vec<JobView>> {
+        let request = ListHistoryRequest {
+            selection: Some(JobSelection {
+                clusters,
+                ..JobSelection::default()
+            }),
+            ..ListHistoryRequest::default()
+        };
+        Ok(self.queue.history(request).await?.jobs)
+    }
+
+    /// Reads the outcomes for POST scripts that an interrupted run had started.
+    pub(super) async fn recover_outcomes(&mut self, orders: &[Order]) -> anyhow::Result<()> {
+        let nodes = orders.iter().filter_map(|order| match order {
+            Order::Post(at) => Some((*self.clusters.get(at)?, *at)),
+            Order::Pre(_) | Order::Jobs(_) | Order::Remove(_) => None,
+        });
+        let nodes: BTreeMap<u32, usize> = nodes.collect();
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        for job in self.past(nodes.keys().copied().collect()).await? {
+            if let Some(at) = nodes.get(&job.cluster) {
+                let outcome = self.outcomes.entry(*at).or_default();
+                outcome.n_jobs += 1;
+                outcome.add(&job);
+            }
+        }
+        Ok(())
+    }
+
+    /// The nodes that these ends, the newest first, are the end of: their last job, or one that failed.
+    async fn ended(&mut self, jobs: &[JobView]) -> anyhow::Result<Vec<Input>> {
+        let mut inputs = Vec::new();
+        for job in jobs.iter().rev() {
+            let Some(active) = self.active.get_mut(&job.cluster) else {
+                continue;
+            };
+            if active.ended.insert(job.proc) {
+                active.outcome.add(job);
+            }
+            let (at, value, is_last) = (active.at, worth(job), active.n_queued() == 0);
+            if job.starts > 0 && !std::mem::replace(&mut active.has_run, true) {
+                self.reports
+                    .jobstate
+                    .job(&self.manager.graph, at, "EXECUTE");
+            }
+            if is_last || value != 0 {
+                if !is_last {
+                    self.queue.remove(job.cluster).await?;
+                }
+                inputs.extend(self.close(job.cluster, value));
+            }
+        }
+        Ok(inputs)
+    }
+
+    /// Takes up nodes that may have been submitted as these clusters; those that were not, will be.
+    pub(super) async fn find(&mut self, nodes: Vec<(usize, Submitted)>) -> anyhow::Result<()> {
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        // In this order a cluster that ends meanwhile is seen at least once.
+        let unfinished = self.queue.clusters().await?;
+        let clusters = nodes.iter().map(|(_, submitted)| submitted.cluster);
+        let past = self.past(clusters.collect()).await?;
+        let mut totals: BTreeMap<u32, u32> = BTreeMap::new();
+        for job in &past {
+            *totals.entry(job.cluster).or_default() += 1;
+        }
+        totals.extend(
+            unfinished
+                .iter()
+                .map(|cluster| (cluster.cluster, cluster.total)),
+        );
+        for (at, submitted) in nodes {
+            let cluster = submitted.cluster;
+            match totals.get(&cluster) {
+                Some(total) => {
+                    self.reports.jobstate.belongs(at, cluster);
+                    self.active
+                        .insert(cluster, Active::new(at, *total, submitted));
+                }
+                None => self.to_submit.push_back(at),
+            }
+        }
+        let inputs = self.ended(&past).await?;
+        self.take(inputs).await
+    }
+}
+
+/// What a job is worth to its node: 0 is good. As in DAGMan, `success_exit_code` does not change that.
+fn worth(job: &JobView) -> i32 {
+    if job.state == "removed" {
+        REMOVED
+    } else {
+        let code = job.exit_code.unwrap_or_else(|| i32::from(!job.success()));
+        job.exit_signal.map_or(code, |signal| -signal)
+    }
+}
