@@ -360,7 +360,7 @@ impl Driver<'_> {
         let (dir, variables) = (graph.nodes[at].dir.clone(), graph.environment.clone());
         let output = Arc::clone(&self.output);
         self.scripts.spawn(async move {
-            let code = scripts::run(&script, &dir, &variables, &*output).await;
+            let code = scripts::run(&script, &dir, &variables, |what| output.complain(what)).await;
             input.map(|input| input(at, code))
         });
     }

@@ -4,7 +4,6 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use super::Outcome;
-use crate::client::Output;
 use crate::dag::Script;
 
 /// What their arguments may name.
@@ -81,7 +80,7 @@ pub(super) async fn run(
     script: &Script,
     dir: &str,
     variables: &[(String, String)],
-    output: &dyn Output,
+    complain: impl Fn(&str),
 ) -> i32 {
     use std::os::unix::process::ExitStatusExt as _;
     loop {
@@ -91,7 +90,7 @@ pub(super) async fn run(
                 .unwrap_or_else(|| -status.signal().unwrap_or(1)),
             // As a shell says it of what cannot be started.
             Err(error) => {
-                output.complain(&format!("cannot run `{}`: {error}", script.line));
+                complain(&format!("cannot run `{}`: {error}", script.line));
                 127
             }
         };
@@ -168,7 +167,7 @@ mod tests {
                 stdout: None,
                 stderr: None,
             };
-            assert_eq!(run(&script, dir, &[]).await, code);
+            assert_eq!(run(&script, dir, &[], |_| {}).await, code);
         }
     }
 }
