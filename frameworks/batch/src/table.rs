@@ -18,6 +18,8 @@ pub const ROWS_MAX: usize = 256 * 1024 * 1024;
 pub const ROW_MAX: usize = 8 * 1024;
 /// The most marks in a pattern. With [`ROW_MAX`] it bounds the size of a job.
 pub const MARKS_MAX: usize = 512;
+/// What the name of a spool with rows starts with. Those of input files are cluster ids.
+pub const ROWS_SPOOL: &str = "rows";
 /// The name of the spooled file that holds a table's rows.
 pub const ROWS_FILE: &str = "/rows";
 

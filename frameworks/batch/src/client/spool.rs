@@ -14,7 +14,7 @@ use super::Batch;
 use crate::core::{job::n_nodes, kept};
 use crate::pieces::{self, PIECE, Pieces};
 use crate::submit::spec;
-use crate::table::ROWS_FILE;
+use crate::table::{ROWS_FILE, ROWS_SPOOL};
 
 /// The most pieces of one call; each may cost the queue a write to its disk.
 const PIECES_MAX: usize = 200;
@@ -75,7 +75,9 @@ pub(super) async fn send_rows(
         let Some(rows) = table.rows.take_if(|rows| rows.len() > PIECE / 4) else {
             continue;
         };
-        let spool = table.spool.insert(format!("rows{id}x{}", table.first));
+        let spool = table
+            .spool
+            .insert(format!("{ROWS_SPOOL}{id}x{}", table.first));
         // A short piece ends the file, even an empty one.
         let piece = |offset: usize| FilePiece {
             path: ROWS_FILE.to_owned(),

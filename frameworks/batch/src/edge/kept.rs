@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use allotment_proto::allot::{FilePiece, SubmitJobsRequest};
@@ -17,7 +17,7 @@ use super::rights::Asker;
 use crate::core::job::JobKey;
 use crate::core::kept::{Access, below};
 use crate::pieces::{self, Pieces};
-use crate::table::{ROWS_FILE, ROWS_MAX};
+use crate::table::{ROWS_FILE, ROWS_MAX, ROWS_SPOOL};
 use allotment_framework_sdk::runtime;
 
 /// Spooled files leave so much of the disk to the queue's database.
@@ -101,7 +101,11 @@ pub(super) fn receive(root: &str, folder: &str, all: &[FilePiece]) -> Result<(),
     for piece in all {
         let path = below(&inputs, &piece.path);
         let path = Path::new(&path);
+        let is_rows = folder.starts_with(ROWS_SPOOL) && piece.path == ROWS_FILE;
         let kept = match path.parent().filter(|_| !piece.folder()) {
+            Some(around) if is_rows => {
+                fs::create_dir_all(around).and_then(|()| write_rows(piece, path))
+            }
             Some(around) => make(around)
                 .and_then(|()| pieces::write(piece, path))
                 .map(|is_last| {
@@ -116,6 +120,19 @@ pub(super) fn receive(root: &str, folder: &str, all: &[FilePiece]) -> Result<(),
         })?;
     }
     Ok(())
+}
+
+/// Writes a piece of rows without syncing it. The submission makes them durable in the database, and
+/// fails after a restart because its cluster id is no longer reserved.
+fn write_rows(piece: &FilePiece, path: &Path) -> io::Result<()> {
+    let is_first = piece.offset() == 0;
+    let mut options = File::options();
+    options.write(true).create(is_first).truncate(is_first);
+    let file = options.mode(0o600).open(path)?;
+    if file.metadata()?.len() < piece.offset() {
+        return Err(io::Error::other("a piece before this one is missing"));
+    }
+    file.write_all_at(piece.data(), piece.offset())
 }
 
 /// Moves the spooled rows of job tables into a submission.

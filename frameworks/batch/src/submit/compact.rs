@@ -4,21 +4,35 @@
 //! differ between jobs are cut into words and punctuation. Jobs with the same punctuation are parsed
 //! alike, so one job is built with marks in place of the words and serves as their pattern. A pattern
 //! is used only if it reproduces the job that it was made from.
+//!
+//! - `shape`: a second pattern with shorter rows, for punctuation that many jobs have.
+
+mod shape;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use allotment_proto::allot::{JobSpec, JobTable};
 use prost::Message as _;
 
 use super::job::Builder;
 use super::macros::{Column, Macros};
-use super::queue::Plan;
+use super::queue::{Plan, has_byte};
 use super::{SubmitError, spec};
 use crate::table::{self, MARKS_MAX, ROW_MAX, ROWS_MAX};
+use shape::{Affixes, Shape};
 
 /// The most bytes of words in a row, which also holds the index of its pattern.
 const WORDS_MAX: usize = ROW_MAX - 16;
+
+/// A pattern gets a new shape whenever this many jobs have fitted none. Fewer would not repay the
+/// pattern that each shape adds.
+const JOBS_PER_SHAPE: usize = 1024;
+/// No shape is added beyond this many bytes of patterns, which leaves the rest to those that jobs need.
+const SHAPED_BYTES_MAX: usize = super::DESCRIPTION_MAX / 16;
+/// Room for rows of this length is reserved, so that they are seldom copied. Unused room is not touched.
+const ROW_RESERVED: usize = 64;
 
 /// Which job of a statement is meant.
 #[derive(Debug, Clone, Copy)]
@@ -46,14 +60,34 @@ pub(super) struct Statement<'a> {
     pub(super) template: &'a JobSpec,
 }
 
+/// A pattern that jobs can share.
+struct Shared {
+    /// Its index, as rows have it.
+    index: String,
+    /// The paths to check for each job.
+    paths: JobSpec,
+}
+
+/// The pattern for the jobs with one punctuation.
+struct Known {
+    index: usize,
+    pattern: Shared,
+    /// Of each word, in the `n_jobs` that used the pattern.
+    affixes: Vec<Affixes>,
+    n_jobs: usize,
+    shaped: Option<Rc<(Shape, Shared)>>,
+}
+
 struct Compactor<'a> {
     statement: &'a Statement<'a>,
     columns: Vec<Column>,
     sources: Vec<Source>,
     patterns: Vec<JobSpec>,
     pattern_bytes: usize,
-    /// Pattern indexes by the punctuation of their jobs, with the paths to check for each job.
-    known: BTreeMap<String, (String, JobSpec)>,
+    /// By the punctuation of their jobs.
+    known: BTreeMap<String, Known>,
+    /// The shape that the next job probably has.
+    latest: Option<Rc<(Shape, Shared)>>,
     rows: String,
     /// Of the current job.
     key: String,
@@ -83,7 +117,8 @@ pub(super) fn compact(
         patterns: Vec::new(),
         pattern_bytes: 0,
         known: BTreeMap::new(),
-        rows: String::new(),
+        latest: None,
+        rows: String::with_capacity(plan.jobs() * ROW_RESERVED),
         key: String::new(),
         words: String::new(),
     };
@@ -111,6 +146,18 @@ pub(super) fn compact(
     }))
 }
 
+impl Statement<'_> {
+    /// Checks the paths of a pattern with the words of a row, which follow its first space.
+    ///
+    /// Late materialization does not look at files in advance: earlier jobs may create them.
+    fn files_exist(&self, paths: &JobSpec, row: &str, builder: &mut Builder<'_>) -> bool {
+        spec::is_late(self.template) || {
+            let words: Vec<&str> = row.split(' ').skip(1).collect();
+            builder.files().exist(paths, &words)
+        }
+    }
+}
+
 impl Compactor<'_> {
     fn set_columns(&mut self, columns: Vec<Column>) {
         let variables = &self.statement.plan.variables;
@@ -126,6 +173,7 @@ impl Compactor<'_> {
         self.sources = sources.map(|s| s.unwrap_or(Source::Expansion)).collect();
         self.columns = columns;
         self.known.clear();
+        self.latest = None;
     }
 
     fn set_live(&self, at: Position<'_, '_>, macros: &mut Macros<'_>) {
@@ -144,7 +192,7 @@ impl Compactor<'_> {
         values.clear();
         for (column, source) in self.columns.iter().zip(&self.sources) {
             values.push(match *source {
-                Source::Item(n) if !at.item[n].as_bytes().contains(&b'$') => at.item[n].into(),
+                Source::Item(n) if !has_byte(at.item[n], b'$') => at.item[n].into(),
                 Source::Proc => at.proc.to_string().into(),
                 Source::Item(_) | Source::Expansion => {
                     if !std::mem::replace(&mut is_live, true) {
@@ -169,24 +217,93 @@ impl Compactor<'_> {
         loop {
             self.values(at, values, macros)
                 .map_err(|error| vec![error])?;
+            if self.add_shaped(values, builder) {
+                break;
+            }
             self.read(values);
-            let known = self.known.get(&self.key).filter(|(_, paths)| {
-                self.words.len() < WORDS_MAX && self.files_exist(paths, builder)
-            });
-            if let Some((index, _)) = known {
-                break self.rows.push_str(index);
+            if self.add_known(values, builder) {
+                break;
             }
             self.set_live(at, macros);
             if let Some(index) = self.add_pattern(values, macros, builder)? {
-                break self.rows.push_str(&index.to_string());
+                break self.rows.extend([&index.to_string(), &*self.words]);
             }
         }
-        self.rows.push_str(&self.words);
         self.rows.push('\n');
         if self.rows.len() > ROWS_MAX || self.pattern_bytes > super::DESCRIPTION_MAX {
             return Err(vec![super::too_large(self.statement.line, at.proc)]);
         }
         Ok(())
+    }
+
+    /// Adds the row of a job if it has the latest shape.
+    fn add_shaped(&mut self, values: &[Cow<'_, str>], builder: &mut Builder<'_>) -> bool {
+        let Some((shape, pattern)) = self.latest.as_deref() else {
+            return false;
+        };
+        let start = self.rows.len();
+        self.rows.push_str(&pattern.index);
+        let fits = shape.write(values, &mut self.rows).is_some()
+            && self
+                .statement
+                .files_exist(&pattern.paths, &self.rows[start..], builder);
+        if !fits {
+            self.rows.truncate(start);
+        }
+        fits
+    }
+
+    /// Adds the row of the job that was read if its punctuation has a pattern.
+    fn add_known(&mut self, values: &[Cow<'_, str>], builder: &mut Builder<'_>) -> bool {
+        if let Some(shaped) = self.known.get(&self.key).and_then(|it| it.shaped.clone()) {
+            self.latest = Some(shaped);
+            if self.add_shaped(values, builder) {
+                return true;
+            }
+        }
+        let Some(known) = self.known.get_mut(&self.key).filter(|known| {
+            self.words.len() < WORDS_MAX
+                && self
+                    .statement
+                    .files_exist(&known.pattern.paths, &self.words, builder)
+        }) else {
+            return false;
+        };
+        self.rows.extend([&*known.pattern.index, &*self.words]);
+        for (affixes, word) in known.affixes.iter_mut().zip(self.words.split(' ').skip(1)) {
+            affixes.narrow(word);
+        }
+        known.n_jobs += 1;
+        if known.n_jobs % JOBS_PER_SHAPE == 0 && self.pattern_bytes < SHAPED_BYTES_MAX {
+            self.add_shape(values);
+        }
+        true
+    }
+
+    /// Adds a shape for the punctuation of the job that was read, and its pattern.
+    fn add_shape(&mut self, values: &[Cow<'_, str>]) {
+        let Some(known) = self.known.get_mut(&self.key) else {
+            return;
+        };
+        let (mut shape, mut affixes) = (Shape::default(), known.affixes.iter());
+        for (column, value) in self.columns.iter().zip(values) {
+            cut(value, column.is_text, |punctuation, word| {
+                let affixes = (!word.is_empty()).then(|| affixes.next());
+                shape.push(punctuation, affixes.flatten());
+            });
+        }
+        let marks = known.affixes.iter().enumerate();
+        let marks: Vec<String> = marks.map(|(n, affixes)| affixes.around_mark(n)).collect();
+        let marks: Vec<&str> = marks.iter().map(String::as_str).collect();
+        let mut changes = self.patterns[known.index].clone();
+        let mut paths = known.pattern.paths.clone();
+        table::fill_spec(&mut changes, &marks);
+        table::fill_spec(&mut paths, &marks);
+        let index = self.patterns.len().to_string();
+        known.shaped = Some(Rc::new((shape, Shared { index, paths })));
+        self.latest.clone_from(&known.shaped);
+        self.pattern_bytes += changes.encoded_len();
+        self.patterns.push(changes);
     }
 
     /// Cuts the values of a job into its key and its words.
@@ -204,14 +321,6 @@ impl Compactor<'_> {
                 }
             });
             key.push_str("\0\n");
-        }
-    }
-
-    /// Late materialization does not look at files in advance: earlier jobs may create them.
-    fn files_exist(&self, paths: &JobSpec, builder: &mut Builder<'_>) -> bool {
-        spec::is_late(self.statement.template) || {
-            let words: Vec<&str> = self.words.split(' ').skip(1).collect();
-            builder.files().exist(paths, &words)
         }
     }
 
@@ -246,8 +355,17 @@ impl Compactor<'_> {
                     environment: None,
                     ..pattern.clone()
                 };
-                self.known
-                    .insert(self.key.clone(), (index.to_string(), paths));
+                let known = Known {
+                    index,
+                    pattern: Shared {
+                        index: index.to_string(),
+                        paths,
+                    },
+                    affixes: words.iter().copied().map(Affixes::of).collect(),
+                    n_jobs: 1,
+                    shaped: None,
+                };
+                self.known.insert(self.key.clone(), known);
                 pattern
             }
             None => {
@@ -293,12 +411,17 @@ fn cut(value: &str, is_text: bool, mut part: impl FnMut(&str, &str)) {
         }
         let plain = value[start..at].trim_start_matches('/');
         let word = plain.trim_end_matches('/');
-        if !word.is_empty() && !word.ends_with("null") && !value[at..].starts_with("://") {
+        if is_word(word) && !value[at..].starts_with("://") {
             part(&value[done..at - plain.len()], word);
             done = at - plain.len() + word.len();
         }
     }
     part(&value[done..], "");
+}
+
+/// Whether plain characters without a slash at their end are a word.
+fn is_word(plain: &str) -> bool {
+    !plain.is_empty() && !plain.starts_with('/') && !plain.ends_with("null")
 }
 
 /// How many bytes at the start of `text` can belong to a word.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
 use super::SubmitError;
 use super::arith::{self, Number};
@@ -17,26 +18,35 @@ pub struct Plan {
     pub count: u32,
     /// Names of the item's parts.
     pub variables: Vec<String>,
-    items: Items,
+    items: Arc<Items>,
+    picked: Picked,
+}
+
+/// The items that a slice picks out of a list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Picked {
+    first: usize,
+    step: usize,
+    len: usize,
 }
 
 /// A list of items in one allocation: there can be a million.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Items {
+pub struct Items {
     text: String,
     spans: Vec<Range<usize>>,
 }
 
 impl Items {
     /// Every line that is not blank is an item, even if it begins with `#`.
-    fn lines(mut text: String) -> Self {
+    pub(super) fn lines(mut text: String) -> Self {
         if !text.contains('\n') {
             text = text.replace('\r', "\n");
         }
         let (mut spans, mut start) = (Vec::new(), 0);
         for line in text.split_inclusive('\n') {
-            let end = start + line.trim_end().len();
-            let length = line.trim().len();
+            let trimmed = line.trim_end();
+            let (end, length) = (start + trimmed.len(), trimmed.trim_start().len());
             spans.extend((length > 0).then_some(end - length..end));
             start += line.len();
         }
@@ -64,12 +74,14 @@ impl Plan {
 
     /// How many items it has.
     pub fn rows(&self) -> usize {
-        self.items.spans.len()
+        self.picked.len
     }
 
     /// Replaces `values` with those of an item, one per variable.
     pub fn values<'a>(&'a self, row: usize, values: &mut Vec<&'a str>) {
-        let span = self.items.spans.get(row).cloned().unwrap_or_default();
+        let Picked { first, step, len } = self.picked;
+        let span = (row < len).then(|| self.items.spans[first + row * step].clone());
+        let span = span.unwrap_or_default();
         values.clear();
         divide(&self.items.text[span], self.variables.len(), values);
     }
@@ -113,7 +125,8 @@ pub fn plan(
         return Ok(Plan {
             count: count(&arguments).map_err(fail)?,
             variables: Vec::new(),
-            items: vec![String::new()].into(),
+            items: Arc::new(vec![String::new()].into()),
+            picked: Slice::default().pick(1),
         });
     };
     let (number, names) = head_parts(head);
@@ -136,14 +149,14 @@ pub fn plan(
         Source::Matching(_) if is_character_class(rest) => (Slice::default(), rest),
         _ => take_slice(rest).map_err(fail)?,
     };
-    let mut items: Items = match source {
-        Source::In => words(line, rest, items, macros)?.into(),
+    let items: Arc<Items> = match source {
+        Source::In => Arc::new(words(line, rest, items, macros)?.into()),
         Source::From => rows(line, rest, items, macros, world)?,
         Source::Matching(kind) => {
             let on_one_line = |(_, text)| (QUEUE_LINE, text);
             let items = items.map(|items| items.into_iter().map(on_one_line).collect());
             let patterns = words(line, rest, items, macros)?;
-            matching(line, &patterns, kind, world)?.into()
+            Arc::new(matching(line, &patterns, kind, world)?.into())
         }
     };
     if items.spans.len() > super::JOBS_MAX {
@@ -153,13 +166,13 @@ pub fn plan(
             super::JOBS_MAX
         )));
     }
-    let (first, stride) = slice.numbering(items.spans.len());
-    macros.number_rows(first, stride);
-    items.spans = slice.apply(items.spans);
+    let picked = slice.pick(items.spans.len());
+    macros.number_rows(picked.first, picked.step);
     Ok(Plan {
         count,
         variables,
         items,
+        picked,
     })
 }
 
@@ -258,18 +271,9 @@ struct Slice {
 }
 
 impl Slice {
-    /// The index of the first item that it picks out of `len`, and the distance to the next.
-    fn numbering(self, len: usize) -> (usize, usize) {
-        let size = |n: i64| usize::try_from(n.unsigned_abs()).unwrap_or(usize::MAX);
-        let first = match self.start.unwrap_or(0) {
-            start @ ..0 => len.saturating_sub(size(start)),
-            start => size(start),
-        };
-        (first, size(self.step.unwrap_or(1)))
-    }
-
-    fn apply<T>(self, items: Vec<T>) -> Vec<T> {
-        let len = i64::try_from(items.len()).unwrap_or(i64::MAX);
+    /// Which of `n_items` it picks.
+    fn pick(self, n_items: usize) -> Picked {
+        let len = i64::try_from(n_items).unwrap_or(i64::MAX);
         let at = |n: i64| if n < 0 { len.saturating_add(n) } else { n };
         let (start, end) = if self.index {
             let start = at(self.start.unwrap_or(0));
@@ -277,13 +281,10 @@ impl Slice {
         } else {
             (self.start.map_or(0, at), self.end.map_or(len, at))
         };
-        let step = self.step.unwrap_or(1);
-        let picked = |n: &i64| *n >= start && *n < end && (n - start.max(0)) % step == 0;
-        (0..len)
-            .zip(items)
-            .filter(|(n, _)| picked(n))
-            .map(|(_, item)| item)
-            .collect()
+        let size = |n: i64| usize::try_from(n.max(0)).unwrap_or(usize::MAX);
+        let (first, step) = (size(start), size(self.step.unwrap_or(1)));
+        let len = size(end.min(len)).saturating_sub(first).div_ceil(step);
+        Picked { first, step, len }
     }
 }
 
@@ -378,11 +379,11 @@ fn rows(
     items: Option<Vec<(usize, String)>>,
     macros: &Macros<'_>,
     world: &dyn World,
-) -> Result<Items, SubmitError> {
+) -> Result<Arc<Items>, SubmitError> {
     if let Some(rows) = listed(line, items, macros)? {
         let rows = rows.iter().map(|row| row.trim());
         let rows = rows.filter(|row| !row.is_empty()).map(str::to_owned);
-        return Ok(rows.collect::<Vec<_>>().into());
+        return Ok(Arc::new(rows.collect::<Vec<_>>().into()));
     }
     let name = rest.trim();
     if name.is_empty() {
@@ -391,16 +392,17 @@ fn rows(
             "`from` names no file; write `queue x from FILE` or a list in parentheses",
         ));
     }
-    let text = if let Some(command) = name.strip_suffix('|') {
+    if let Some(command) = name.strip_suffix('|') {
         let printed = world.run(command.trim());
-        printed.map_err(|error| SubmitError::new(line, format!("`{name}` fails: {error}")))?
+        let text =
+            printed.map_err(|error| SubmitError::new(line, format!("`{name}` fails: {error}")))?;
+        Ok(Arc::new(Items::lines(text)))
     } else {
         let path = world.folder().join(name);
-        world.read(&path).map_err(|error| {
+        world.items(&path).map_err(|error| {
             SubmitError::new(line, format!("cannot read {}: {error}", path.display()))
-        })?
-    };
-    Ok(Items::lines(text))
+        })
+    }
 }
 
 /// What programs put between the parts of an item, which may then hold blanks and commas.
@@ -409,7 +411,7 @@ const UNIT_SEPARATOR: char = '\x1F';
 /// One item as values of `n` variables: cut at blanks and commas, or at unit separators when there
 /// are any; the last takes the rest.
 fn divide<'a>(item: &'a str, n: usize, values: &mut Vec<&'a str>) {
-    if item.contains(UNIT_SEPARATOR) {
+    if has_byte(item, UNIT_SEPARATOR as u8) {
         let parts = item.splitn(n, UNIT_SEPARATOR);
         values.extend(parts.map(|part| part.trim_matches([' ', '\t'])));
         return values.resize(n, "");
@@ -424,6 +426,17 @@ fn divide<'a>(item: &'a str, n: usize, values: &mut Vec<&'a str>) {
         rest = after.strip_prefix(',').unwrap_or(after).trim_start();
     }
     values.push(rest);
+}
+
+/// Like `contains`, but in whole vectors, which is faster for texts as short as an item.
+#[inline]
+pub(super) fn has_byte(text: &str, byte: u8) -> bool {
+    let has = |bytes: &[u8]| bytes.iter().fold(false, |has, one| has | (*one == byte));
+    let bytes = text.as_bytes();
+    match bytes.last_chunk::<16>() {
+        Some(last) => has(last) || bytes.as_chunks::<16>().0.iter().any(|chunk| has(chunk)),
+        None => has(bytes),
+    }
 }
 
 fn matching(
@@ -589,6 +602,17 @@ mod tests {
     }
 
     #[test]
+    fn a_byte_is_found_at_every_position() {
+        for len in 0..50 {
+            assert!(!has_byte(&"a".repeat(len), b'$'));
+            for at in 0..len {
+                let text = "a".repeat(at) + "$" + &"a".repeat(len - at - 1);
+                assert!(has_byte(&text, b'$'), "{text}");
+            }
+        }
+    }
+
+    #[test]
     fn slices_are_pythons() {
         let items: Vec<String> = "a b c d e".split(' ').map(str::to_owned).collect();
         for (slice, expected) in [
@@ -598,9 +622,16 @@ mod tests {
             ("[2]", "c"),
             ("[:-1]", "a b c d"),
             ("[1::3]", "b e"),
+            ("[-9:9:2]", "a c e"),
+            ("[-1]", "e"),
+            ("[-9]", ""),
+            ("[9]", ""),
+            ("[3:1]", ""),
         ] {
             let (slice, _) = take_slice(slice).unwrap();
-            assert_eq!(slice.apply(items.clone()).join(" "), expected);
+            let Picked { first, step, len } = slice.pick(items.len());
+            let picked: Vec<&str> = (0..len).map(|n| &*items[first + n * step]).collect();
+            assert_eq!(picked.join(" "), expected);
         }
         assert!(take_slice("[::0]").is_err());
         assert!(take_slice("[a]").is_err());

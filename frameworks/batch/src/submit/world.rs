@@ -1,5 +1,6 @@
 //! What a submit file may look at on the submitting machine.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -7,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use allotment_types::text;
+
+use super::queue::Items;
 
 /// What kind of thing a path names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +33,13 @@ pub trait World {
     /// # Errors
     /// What the system says.
     fn read(&self, path: &Path) -> io::Result<String>;
+    /// The lines of a file, as the items of `queue ... from`.
+    ///
+    /// # Errors
+    /// What the system says.
+    fn items(&self, path: &Path) -> io::Result<Arc<Items>> {
+        Ok(Arc::new(Items::lines(self.read(path)?)))
+    }
     /// The first `n` bytes of a file, or all that it has.
     ///
     /// # Errors
@@ -69,7 +79,12 @@ pub struct Machine {
     set: BTreeMap<String, String>,
     /// The output of commands: a file is expanded twice, and each must run only once.
     printed: Arc<Mutex<BTreeMap<String, String>>>,
+    /// The item list that was read last, so that the second expansion need not read it again.
+    list: Arc<Mutex<Option<List>>>,
 }
+
+/// A file and its items.
+type List = (PathBuf, Arc<Items>);
 
 impl Machine {
     /// With relative paths starting in `folder`, which must be absolute.
@@ -79,6 +94,7 @@ impl Machine {
             now,
             set: BTreeMap::new(),
             printed: Arc::default(),
+            list: Arc::default(),
         }
     }
 
@@ -124,8 +140,22 @@ impl World for Machine {
             )));
         }
         let bytes = std::fs::read(path)?;
-        let text = text::decode(&bytes).map_err(io::Error::other)?;
-        Ok(text.into_owned())
+        match text::decode(&bytes).map_err(io::Error::other)? {
+            // Nothing was converted, and a long list is not worth copying.
+            Cow::Borrowed(text) if text.len() == bytes.len() => {}
+            text => return Ok(text.into_owned()),
+        }
+        String::from_utf8(bytes).map_err(io::Error::other)
+    }
+
+    fn items(&self, path: &Path) -> io::Result<Arc<Items>> {
+        let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
+        let items = match list.take().filter(|(read, _)| read == path) {
+            Some((_, items)) => items,
+            None => Arc::new(Items::lines(self.read(path)?)),
+        };
+        *list = Some((path.to_owned(), Arc::clone(&items)));
+        Ok(items)
     }
 
     fn head(&self, path: &Path, n: usize) -> io::Result<Vec<u8>> {
@@ -164,6 +194,8 @@ impl World for Machine {
         if let Some(text) = printed.get(command) {
             return Ok(text.clone());
         }
+        // The command may change the list.
+        *self.list.lock().unwrap_or_else(PoisonError::into_inner) = None;
         let mut shell = std::process::Command::new("/bin/sh");
         shell.args(["-c", command]).current_dir(&self.folder);
         let output = shell.stdin(std::process::Stdio::null()).output()?;

@@ -34,8 +34,12 @@ fn jobs(submission: &Submission) -> Vec<JobSpec> {
 }
 
 fn with_list(row: impl FnMut(usize) -> String) -> tempfile::TempDir {
+    with_rows(ROWS, row)
+}
+
+fn with_rows(n_rows: usize, row: impl FnMut(usize) -> String) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let rows: Vec<String> = (0..ROWS).map(row).collect();
+    let rows: Vec<String> = (0..n_rows).map(row).collect();
     fs::write(folder.path().join("list"), rows.join("\n")).unwrap();
     folder
 }
@@ -70,7 +74,8 @@ fn usual_lists_need_a_few_patterns() {
     }
     let twice =
         "arguments = $(x)\nqueue x in (a b)\nqueue 2 x from list\nqueue arguments from list";
-    assert_eq!(patterns(folder.path(), twice), 2);
+    // One for each table, and one with shorter rows for the 2,000 jobs.
+    assert_eq!(patterns(folder.path(), twice), 3);
 }
 
 #[test]
@@ -113,6 +118,56 @@ fn any_values_give_the_same_jobs() {
         let text = format!("{commands}\nqueue x, y from list");
         assert!(patterns(folder.path(), &text) > 10);
     }
+}
+
+#[test]
+fn rows_of_a_long_list_leave_out_what_their_words_share() {
+    let folder = with_rows(1100, |n| format!("run{n} --in /data/f{n}.root -v"));
+    let text = "arguments = $(rest)\noutput = $(name).out\nqueue name, rest from list";
+    assert_eq!(patterns(folder.path(), text), 2);
+    let submission = expand(Form::Tables, folder.path(), text).unwrap();
+    let rows = String::from_utf8_lossy(submission.clusters[0].tables[0].rows());
+    let last: Vec<&str> = rows.lines().last().unwrap().split_whitespace().collect();
+    assert_eq!(last, ["1", "1099", "1099"]);
+}
+
+#[test]
+fn rows_that_almost_share_their_affixes_give_the_same_jobs() {
+    const PARTS: [&str; 12] = [
+        "", "", "a", "é", "è", "7", "/", "null", "://", " ", "=", "-v",
+    ];
+    let mut random = Random::new(1);
+    let mut part = || PARTS[usize::try_from(random.below(12)).unwrap()];
+    // The first rows make a shape, the middle ones probe it, and the last ones make a wider one.
+    let folder = with_rows(3000, |n| match (n, n % 4) {
+        (..1100, _) => format!("{n} /dé/{n}é -v"),
+        (1900.., _) => format!("{n} /dè/{n}è -w"),
+        (_, 0) => format!("{}{} /dé/{n}é -v", part(), part()),
+        (_, 1) => format!("{n} /dé/{}{}é{} -v", part(), part(), part()),
+        (_, 2) => format!("{n} /dé{}{} -v", part(), part()),
+        _ => format!("{n} /dé/{n}é -v{}{}", part(), part()),
+    });
+    patterns(folder.path(), "arguments = $(x)\nqueue x from list");
+}
+
+#[test]
+fn a_row_with_a_shape_is_checked_too() {
+    let folder = with_rows(1100, |n| format!("d{}", if n == 1090 { 2 } else { n % 2 }));
+    for name in ["d0", "d1"] {
+        fs::create_dir(folder.path().join(name)).unwrap();
+    }
+    let text = "output = $(x)/o\nqueue x from list";
+    let error = expand(Form::Tables, folder.path(), text).unwrap_err();
+    assert!(error.problem.contains("/d2"), "{error}");
+    fs::create_dir(folder.path().join("d2")).unwrap();
+    assert_eq!(patterns(folder.path(), text), 2);
+}
+
+#[test]
+fn a_list_is_read_again_after_a_command() {
+    let folder = with_rows(3, |n| n.to_string());
+    let text = "queue x from list\ninclude command : echo a > list\nqueue x from list";
+    assert_eq!(expand(Form::Tables, folder.path(), text).unwrap().jobs(), 4);
 }
 
 #[test]
