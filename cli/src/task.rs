@@ -14,7 +14,7 @@ use allotment_proto::allot::sandbox_client::SandboxClient;
 use allotment_proto::allot::{KillTaskRequest, ListTasksRequest, SandboxReadRequest, TaskView};
 
 pub(crate) use attach::{Left, at_terminal};
-pub(crate) use terminal::{RawMode, window};
+pub(crate) use terminal::window;
 
 use crate::context::Context;
 use crate::exit;

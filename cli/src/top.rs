@@ -2,10 +2,13 @@
 //!
 //! - `keys`: what was typed. `place`: where the user is, and where a key leads. `screens`: what he sees
 //!   there.
+//! - `draw`: the layout. `terminal`: taking over and restoring the terminal.
 
+mod draw;
 mod keys;
 mod place;
 mod screens;
+mod terminal;
 
 use std::io::{IsTerminal as _, stdin, stdout};
 use std::process::ExitCode;
@@ -16,12 +19,12 @@ use hyper::Method;
 use serde_json::Value;
 
 use crate::context::{Context, base_url};
+use crate::http;
 use crate::output::{self, Format};
 use crate::rpc::Peer;
-use crate::task::{RawMode, window};
-use crate::{http, signals};
 use place::{Deed, Place, Screen, Task};
 use screens::Known;
+use terminal::FullScreen;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -89,28 +92,6 @@ async fn fetch(ctx: &Context, place: Place) -> anyhow::Result<Known> {
     Ok(known)
 }
 
-/// The whole terminal, until this is dropped.
-struct FullScreen {
-    _raw: Option<RawMode>,
-}
-
-impl FullScreen {
-    fn begin() -> anyhow::Result<Self> {
-        let screen = Self {
-            _raw: RawMode::begin()?,
-        };
-        output::text("\x1b[?1049h\x1b[?25l")?;
-        Ok(screen)
-    }
-}
-
-impl Drop for FullScreen {
-    fn drop(&mut self) {
-        // Only a terminal that is gone refuses.
-        let _ = output::text("\x1b[?25h\x1b[?1049l");
-    }
-}
-
 /// Runs `allot task exec`, whose reader of the keyboard ends with it; what it complained of.
 async fn shell(ctx: &Context, task: &Task) -> anyhow::Result<String> {
     let mut exec = tokio::process::Command::new(std::env::current_exe()?);
@@ -140,10 +121,10 @@ pub(crate) async fn run(ctx: &Context) -> anyhow::Result<ExitCode> {
     } else if stdin().is_terminal() && stdout().is_terminal() {
         tokio::select! {
             watched = watch(ctx, &mut place, known) => watched?,
-            () = signals::ended()? => {}
+            () = terminal::signalled()? => {}
         }
     } else {
-        output::line(&screens::whole(&place, &known).join("\n"))?;
+        output::line(&screens::whole(&place, &known, output::colours_on_stdout()).join("\n"))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -158,8 +139,7 @@ async fn watch(ctx: &Context, place: &mut Place, mut known: Known) -> anyhow::Re
     // Why nothing new is known, and what the last key came to.
     let (mut trouble, mut note) = (String::new(), String::new());
     loop {
-        let lines = screens::fitted(place, &known, &[&*trouble, &note].concat(), window());
-        output::text(&format!("\x1b[H{}\x1b[J", lines.join("\x1b[K\r\n")))?;
+        screen.draw(|frame| draw::draw(frame, place, &known, &[&*trouble, &note].concat()))?;
         tokio::select! {
             fetched = &mut fetching => {
                 match fetched {

@@ -1,10 +1,11 @@
-//! Keys from a raw terminal. Nothing reads between two calls, so that a shell can have the keyboard.
+//! Keys from the terminal. Nothing reads between two calls, so that a shell can have the keyboard.
 
 use std::io::{self, stdin};
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use ratatui::crossterm::event::{self, KeyCode, KeyEvent, KeyModifiers};
 
 /// Less than anybody notices.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
@@ -20,41 +21,43 @@ pub(super) enum Key {
     Interrupt,
 }
 
-/// Waits until something is typed; may be cancelled.
+/// Waits for input; may be cancelled. A resize returns no keys.
 pub(super) async fn next() -> io::Result<Vec<Key>> {
-    let keyboard = stdin();
-    let mut asked = [PollFd::new(keyboard.as_fd(), PollFlags::POLLIN)];
-    while poll(&mut asked, PollTimeout::ZERO) != Ok(1) {
+    loop {
+        // Crossterm would read a closed terminal forever.
+        if is_hung_up() {
+            return Ok(vec![Key::Interrupt]);
+        }
+        if event::poll(Duration::ZERO)? {
+            let pressed = event::read()?.as_key_press_event();
+            return Ok(pressed.map(translate).unwrap_or_default());
+        }
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
-    let mut typed = [0; 1024];
-    Ok(match nix::unistd::read(stdin(), &mut typed)? {
-        0 => vec![Key::Interrupt],
-        n => read(&String::from_utf8_lossy(&typed[..n])),
-    })
 }
 
-fn read(typed: &str) -> Vec<Key> {
-    let mut keys = Vec::new();
-    let mut letters = typed.chars().peekable();
-    while let Some(letter) = letters.next() {
-        keys.push(match letter {
-            '\x1b' if letters.next_if(|next| "[O".contains(*next)).is_some() => {
-                match letters.find(|last| ('@'..='~').contains(last)) {
-                    Some('A') => Key::Up,
-                    Some('B') => Key::Down,
-                    _ => continue,
-                }
-            }
-            '\x1b' => Key::Escape,
-            '\x03' => Key::Interrupt,
-            '\r' | '\n' => Key::Enter,
-            '\x7f' | '\x08' => Key::Backspace,
-            letter if letter.is_control() => continue,
-            letter => Key::Letter(letter),
-        });
-    }
-    keys
+fn is_hung_up() -> bool {
+    let keyboard = stdin();
+    // Hang-ups and errors are reported without being requested.
+    let mut asked = [PollFd::new(keyboard.as_fd(), PollFlags::empty())];
+    poll(&mut asked, PollTimeout::ZERO) == Ok(1)
+}
+
+fn translate(pressed: KeyEvent) -> Vec<Key> {
+    let has = |modifier| pressed.modifiers.contains(modifier);
+    let key = match (pressed.code, has(KeyModifiers::CONTROL)) {
+        (KeyCode::Up, _) => return vec![Key::Up],
+        (KeyCode::Down, _) => return vec![Key::Down],
+        (KeyCode::Esc, _) => return vec![Key::Escape],
+        (KeyCode::Char('c'), true) => Key::Interrupt,
+        (KeyCode::Enter, _) | (KeyCode::Char('j'), true) => Key::Enter,
+        (KeyCode::Backspace, _) | (KeyCode::Char('h'), true) => Key::Backspace,
+        (KeyCode::Char(letter), false) if !letter.is_control() => Key::Letter(letter),
+        _ => return Vec::new(),
+    };
+    // Esc and a key that arrive together look like Alt with that key.
+    let escape = has(KeyModifiers::ALT).then_some(Key::Escape);
+    escape.into_iter().chain([key]).collect()
 }
 
 #[cfg(test)]
@@ -62,8 +65,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sequence_is_one_key_or_none_and_never_its_letters() {
-        let keys = [Key::Up, Key::Letter('ü'), Key::Down, Key::Escape];
-        assert_eq!(read("\x1b[Aü\x1b[15;2~\x1bOB\x1b"), keys);
+    fn a_modified_letter_is_not_typed_as_that_letter() {
+        let of = |letter, modifiers| translate(KeyEvent::new(KeyCode::Char(letter), modifiers));
+        assert_eq!(of('Ü', KeyModifiers::SHIFT), [Key::Letter('Ü')]);
+        assert_eq!(of('c', KeyModifiers::CONTROL), [Key::Interrupt]);
+        assert_eq!(of('q', KeyModifiers::CONTROL), []);
+        assert_eq!(of('a', KeyModifiers::ALT), [Key::Escape, Key::Letter('a')]);
+        assert_eq!(of('\u{9b}', KeyModifiers::NONE), []);
     }
 }

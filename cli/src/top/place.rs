@@ -48,7 +48,7 @@ pub(super) enum Deed {
 impl Place {
     pub(super) fn on_key(&mut self, key: Key, known: &Known) -> Deed {
         let in_task = matches!(self.screen, Screen::Task(..));
-        let last = body(self, known).1.len().saturating_sub(1);
+        let last = body(self, known).rows.len().saturating_sub(1);
         self.row = self.row.min(last);
         match (key, self.task(known)) {
             (Key::Interrupt, _) => return Deed::Quit,

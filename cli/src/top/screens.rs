@@ -1,8 +1,8 @@
-//! The lines of `allot top`. What others named or wrote passes [`text`], and so tells the terminal
+//! The content of `allot top`. What others named or wrote passes [`text`], and so tells the terminal
 //! nothing.
 
-use allotment_proto::allot::WindowSize;
-use console::{Alignment, pad_str, strip_ansi_codes, truncate_str};
+use console::{measure_text_width, pad_str, strip_ansi_codes};
+use ratatui::layout::Alignment;
 use serde_json::{Value, json};
 
 use super::place::{Place, Screen};
@@ -12,6 +12,70 @@ use crate::view::percent;
 const BAR: u32 = 20;
 /// So many concerns stand above the tasks.
 const CONCERNS: usize = 4;
+const STATE_WIDTH: usize = 12;
+
+/// Text without control characters, and its colour.
+pub(super) type Piece = (String, Tone);
+
+/// The table that scrolls.
+#[derive(Debug)]
+pub(super) struct Body {
+    pub(super) columns: Vec<Column>,
+    pub(super) rows: Vec<Vec<Piece>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Column {
+    title: String,
+    /// `None`: the rest of the line.
+    pub(super) width: Option<usize>,
+    pub(super) alignment: Alignment,
+}
+
+impl Column {
+    fn left(title: &str, width: usize) -> Self {
+        Self {
+            width: Some(width),
+            ..Self::rest(title)
+        }
+    }
+
+    fn right(title: &str, width: usize) -> Self {
+        Self {
+            alignment: Alignment::Right,
+            ..Self::left(title, width)
+        }
+    }
+
+    fn rest(title: &str) -> Self {
+        Self {
+            title: title.to_owned(),
+            width: None,
+            alignment: Alignment::Left,
+        }
+    }
+}
+
+impl Body {
+    /// Widens the columns of numbers, which must not be cut.
+    fn new(mut columns: Vec<Column>, rows: Vec<Vec<Piece>>) -> Self {
+        for row in &rows {
+            for (column, (text, _)) in columns.iter_mut().zip(row) {
+                if column.alignment == Alignment::Right {
+                    column.width = column.width.max(Some(measure_text_width(text)));
+                }
+            }
+        }
+        Self { columns, rows }
+    }
+
+    pub(super) fn titles(&self, tone: Tone) -> Vec<Piece> {
+        self.columns
+            .iter()
+            .map(|column| (column.title.clone(), tone))
+            .collect()
+    }
+}
 
 /// The master's answers; null where a screen needs none.
 #[derive(Debug, Default)]
@@ -39,34 +103,49 @@ fn number(value: &Value) -> f64 {
     value.as_f64().unwrap_or_default()
 }
 
-fn each(list: &Value, line: impl Fn(&Value) -> String) -> Vec<String> {
+fn each<T>(list: &Value, line: impl Fn(&Value) -> T) -> Vec<T> {
     list.as_array().into_iter().flatten().map(line).collect()
 }
 
-fn cell(value: &Value, width: usize) -> String {
-    pad_str(&text(value), width, Alignment::Left, Some("…")).into_owned()
+fn pad(text: &str, width: usize, alignment: Alignment) -> String {
+    let alignment = match alignment {
+        Alignment::Right => console::Alignment::Right,
+        _ => console::Alignment::Left,
+    };
+    let ellipsis = (measure_text_width(text) > width).then_some("…");
+    pad_str(text, width, alignment, ellipsis).into_owned()
 }
 
-fn paint(text: &str, tone: Tone) -> String {
-    output::paint(text, tone, output::colours_on_stdout())
+fn plain(text: String) -> Piece {
+    (text, Tone::Plain)
 }
 
-fn state(of: &Value) -> String {
+/// A state, and the plain cells after it.
+fn row<const N: usize>(of: &Value, cells: [String; N]) -> Vec<Piece> {
+    [state(of)].into_iter().chain(cells.map(plain)).collect()
+}
+
+/// A state and a text as one line.
+fn with_state(of: &Value, text: &str) -> Vec<Piece> {
+    let (state, tone) = state(of);
+    vec![
+        (pad(&state, STATE_WIDTH, Alignment::Left), tone),
+        plain(format!(" {text}")),
+    ]
+}
+
+fn state(of: &Value) -> Piece {
     let tone = match of["state"].as_str().unwrap_or_default() {
         "running" | "active" | "connected" => Tone::Good,
         "finished" | "killed" | "held" | "deactivated" | "drained" => Tone::Dim,
         "waiting" | "staging" | "starting" | "killing" | "draining" | "recovering" => Tone::Busy,
         _ => Tone::Bad,
     };
-    paint(&cell(&of["state"], 13), tone)
+    (text(&of["state"]), tone)
 }
 
-fn held(of: &Value) -> String {
-    format!(
-        "{:>9} {:>10}",
-        short(number(&of["cpus"])),
-        mib(number(&of["mem"]))
-    )
+fn held(of: &Value) -> [String; 2] {
+    [short(number(&of["cpus"])), mib(number(&of["mem"]))]
 }
 
 fn resource(of: &Value) -> String {
@@ -83,7 +162,10 @@ fn resource(of: &Value) -> String {
         short
     };
     let [allocated, offered, free] = [allocated, offered, total - allocated - offered].map(say);
-    let (name, bar) = (cell(&of["name"], 6), bar.collect::<String>());
+    let (name, bar) = (
+        pad(&text(&of["name"]), 6, Alignment::Left),
+        bar.collect::<String>(),
+    );
     format!("{name}{bar} {allocated} allocated, {offered} offered, {free} free")
 }
 
@@ -94,10 +176,11 @@ fn concern(of: &Value) -> String {
         format!(" and {} more", of["more"])
     };
     let [name, headline, said] = ["name", "headline", "said"].map(|field| text(&of[field]));
-    format!("{}{name}{more}: {headline} {said}", state(of))
+    format!("{name}{more}: {headline} {said}")
 }
 
-fn head(place: &Place, known: &Known) -> Vec<String> {
+/// The lines above the table.
+pub(super) fn head(place: &Place, known: &Known) -> Vec<Vec<Piece>> {
     if let Screen::Task(..) = place.screen {
         return task(known);
     }
@@ -107,6 +190,7 @@ fn head(place: &Place, known: &Known) -> Vec<String> {
         "tasks: {tasks}   agents: {answering} of {agents} answer"
     )];
     lines.extend(each(&cluster["resources"], resource));
+    let mut concerns = Vec::new();
     if place.screen == Screen::Tasks {
         lines.push(String::new());
         lines.push(match known.attention["total"].as_u64() {
@@ -115,16 +199,19 @@ fn head(place: &Place, known: &Known) -> Vec<String> {
             Some(1) => "1 thing waits or fails".to_owned(),
             Some(n) => format!("{n} things wait or fail"),
         });
-        lines.extend(
-            each(&known.attention["rows"], concern)
-                .into_iter()
-                .take(CONCERNS),
-        );
+        concerns = each(&known.attention["rows"], |one| {
+            with_state(one, &concern(one))
+        });
+        concerns.truncate(CONCERNS);
     }
     lines
+        .into_iter()
+        .map(|line| vec![plain(line)])
+        .chain(concerns)
+        .collect()
 }
 
-fn task(known: &Known) -> Vec<String> {
+fn task(known: &Known) -> Vec<Vec<Piece>> {
     let (task, usage) = (&known.task, &known.usage);
     if task.is_null() {
         return Vec::new();
@@ -144,123 +231,117 @@ fn task(known: &Known) -> Vec<String> {
         );
     }
     vec![
-        format!("{}{id}", state(task)),
-        format!("of {framework} on {host}. {}", text(&task["headline"])),
-        each(&task["timeline"], step).join(", "),
-        takes,
+        with_state(task, &id),
+        vec![plain(format!(
+            "of {framework} on {host}. {}",
+            text(&task["headline"])
+        ))],
+        vec![plain(each(&task["timeline"], step).join(", "))],
+        vec![plain(takes)],
     ]
 }
 
-/// The title of what scrolls, and its lines.
-pub(super) fn body(place: &Place, known: &Known) -> (String, Vec<String>) {
+pub(super) fn body(place: &Place, known: &Known) -> Body {
     let (rows, n) = (&known.list["rows"], number(&known.list["matched"]));
+    let state = Column::left("STATE", STATE_WIDTH);
+    // Text that follows a number starts with a space, which widens the gap.
+    let name = |name: &Value| format!(" {}", text(name));
     match &place.screen {
-        Screen::Tasks => (
-            format!("STATE        CPU-ALLOC  MEM-ALLOC     FOR  AGENT         TASK ({n})"),
+        Screen::Tasks => Body::new(
+            vec![
+                state,
+                Column::right("CPU-ALLOC", 9),
+                Column::right("MEM-ALLOC", 10),
+                Column::right("FOR", 7),
+                Column::left(" AGENT", 14),
+                Column::rest(&format!("TASK ({n})")),
+            ],
             each(rows, |task| {
-                let (since, host) = (age(number(&task["since"])), cell(&task["host"], 13));
-                format!(
-                    "{}{} {since:>7}  {host} {}",
-                    state(task),
-                    held(task),
-                    text(&task["id"])
+                let ([cpus, mem], since) = (held(task), age(number(&task["since"])));
+                row(
+                    task,
+                    [cpus, mem, since, name(&task["host"]), text(&task["id"])],
                 )
             }),
         ),
-        Screen::Agents => (
-            format!("STATE          CPU-ALLOC             MEM-ALLOC  TASKS  AGENT ({n})"),
+        Screen::Agents => Body::new(
+            vec![
+                state,
+                Column::right("CPU-ALLOC", 11),
+                Column::right("MEM-ALLOC", 21),
+                Column::right("TASKS", 6),
+                Column::rest(&format!(" AGENT ({n})")),
+            ],
             each(rows, |agent| {
                 let of = |name: &str, say: fn(f64) -> String| {
                     [0, 1].map(|at| say(number(&agent[name][at]))).join("/")
                 };
-                let (cpus, mem, tasks) =
-                    (of("cpus", short), of("mem", mib), number(&agent["tasks"]));
-                format!(
-                    "{}{cpus:>11} {mem:>21} {tasks:>6}  {}",
-                    state(agent),
-                    text(&agent["host"])
+                let tasks = number(&agent["tasks"]).to_string();
+                row(
+                    agent,
+                    [
+                        of("cpus", short),
+                        of("mem", mib),
+                        tasks,
+                        name(&agent["host"]),
+                    ],
                 )
             }),
         ),
-        Screen::Frameworks => (
-            "STATE        CPU-ALLOC  MEM-ALLOC    SHARE     FAIR  FRAMEWORK".to_owned(),
+        Screen::Frameworks => Body::new(
+            vec![
+                state,
+                Column::right("CPU-ALLOC", 9),
+                Column::right("MEM-ALLOC", 10),
+                Column::right("SHARE", 8),
+                Column::right("FAIR", 8),
+                Column::rest(" FRAMEWORK"),
+            ],
             each(&known.cluster["frameworks"], |one| {
+                let [cpus, mem] = held(one);
                 let [share, fair] = ["share", "fair"]
                     .map(|name| one[name].as_f64().map(percent).unwrap_or_default());
-                format!(
-                    "{}{} {share:>8} {fair:>8}  {}",
-                    state(one),
-                    held(one),
-                    text(&one["name"])
-                )
+                row(one, [cpus, mem, share, fair, name(&one["name"])])
             }),
         ),
         Screen::Why => {
-            let all = known.attention["rows"].as_array().into_iter().flatten();
-            let lines =
-                all.flat_map(|one| [concern(one), format!("{:13}{}", "", text(&one["next"]))]);
-            (
-                "STATE        WHAT, WHY, AND THE NEXT STEP".to_owned(),
-                lines.collect(),
-            )
+            let pairs = each(&known.attention["rows"], |one| {
+                [
+                    row(one, [concern(one)]),
+                    row(&Value::Null, [text(&one["next"])]),
+                ]
+            });
+            let columns = vec![state, Column::rest("WHAT, WHY, AND THE NEXT STEP")];
+            Body::new(columns, pairs.into_flattened())
         }
         Screen::Task(_, file) => {
             let written = known.tail.get("text").unwrap_or(&known.tail).as_str();
-            let plain = strip_ansi_codes(written.unwrap_or_default()).replace('\t', "    ");
-            (file.to_uppercase(), plain.lines().map(readable).collect())
+            let written = strip_ansi_codes(written.unwrap_or_default()).replace('\t', "    ");
+            let rows = written.lines().map(|line| vec![plain(readable(line))]);
+            Body::new(vec![Column::rest(&file.to_uppercase())], rows.collect())
         }
     }
 }
 
 /// Uncut, for a pipe.
-pub(super) fn whole(place: &Place, known: &Known) -> Vec<String> {
-    let (title, rows) = body(place, known);
-    [head(place, known), vec![String::new(), title], rows].concat()
-}
-
-/// As many lines as the window has, none wider than it.
-pub(super) fn fitted(
-    place: &Place,
-    known: &Known,
-    trouble: &str,
-    window: WindowSize,
-) -> Vec<String> {
-    let (height, width) = (window.rows.max(8) as usize, window.columns.max(20) as usize);
-    let (title, rows) = body(place, known);
-    let mut lines = head(place, known);
-    lines.truncate(height - 6);
-    lines.extend([String::new(), paint(&format!("  {title}"), Tone::Dim)]);
-    let room = height - lines.len() - 2;
-    let row = place.row.min(rows.len().saturating_sub(1));
-    let (first, pointed, keys) = match place.screen {
-        Screen::Task(..) => (
-            rows.len().saturating_sub(row + room),
-            None,
-            "l stdout  e stderr  ↑↓ scroll  s shell  Esc back  q quit",
-        ),
-        _ => (
-            row / room * room,
-            Some(row),
-            "Enter log  s shell  / find  t tasks  x ended  a agents  f shares  w why  q quit",
-        ),
+pub(super) fn whole(place: &Place, known: &Known, colours: bool) -> Vec<String> {
+    let paint = |text: &str, tone: &Tone| output::paint(text, *tone, colours);
+    let line = |pieces: &Vec<Piece>| {
+        pieces
+            .iter()
+            .map(|(text, tone)| paint(text, tone))
+            .collect()
     };
-    let shown = rows.iter().enumerate().skip(first).take(room);
-    lines.extend(
-        shown.map(|(at, line)| format!("{} {line}", if pointed == Some(at) { '>' } else { ' ' })),
-    );
-    lines.resize(height - 2, String::new());
-    let searches = place.searching || !place.search.is_empty();
-    let search = if searches {
-        format!("/{} ", place.search)
-    } else {
-        String::new()
-    };
-    lines.extend([
-        search + &paint(&readable(trouble), Tone::Bad),
-        paint(keys, Tone::Dim),
-    ]);
+    let mut lines: Vec<String> = head(place, known).iter().map(line).collect();
+    lines.push(String::new());
+    let body = body(place, known);
+    for row in [&body.titles(Tone::Plain)].into_iter().chain(&body.rows) {
+        let cells = row.iter().zip(&body.columns);
+        let cells = cells.map(|((text, tone), column)| match column.width {
+            Some(width) => paint(&pad(text, width, column.alignment), tone),
+            None => paint(text, tone),
+        });
+        lines.push(cells.collect::<Vec<_>>().join(" "));
+    }
     lines
-        .iter()
-        .map(|line| truncate_str(line, width - 1, "…").into_owned())
-        .collect()
 }

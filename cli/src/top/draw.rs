@@ -1,0 +1,190 @@
+//! Lays out a screen in the terminal.
+
+use console::truncate_str;
+use ratatui::Frame;
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::Style;
+use ratatui::text::{Line, Span, Text};
+use ratatui::widgets::{HighlightSpacing, Row, Table, TableState};
+
+use super::place::{Place, Screen};
+use super::screens::{Body, Column, Known, Piece, body, head};
+use crate::output::{self, Tone, readable};
+
+const POINTER: &str = "> ";
+const LIST_KEYS: &str =
+    "Enter log  s shell  / find  t tasks  x ended  a agents  f shares  w why  q quit";
+const TASK_KEYS: &str = "l stdout  e stderr  ↑↓ scroll  s shell  Esc back  q quit";
+/// The lines that a long head leaves: a blank one, the header, two rows, the status and the keys.
+const BELOW_HEAD_MIN: u16 = 6;
+
+pub(super) fn draw(frame: &mut Frame<'_>, place: &Place, known: &Known, trouble: &str) {
+    let area = frame.area();
+    let width = usize::from(area.width);
+    let head = head(place, known);
+    let head_height = u16::try_from(head.len()).unwrap_or(u16::MAX);
+    let [top, _, middle, bottom] = area.layout(&Layout::vertical([
+        Constraint::Length(head_height.min(area.height.saturating_sub(BELOW_HEAD_MIN))),
+        Constraint::Length(1),
+        Constraint::Fill(1),
+        Constraint::Length(2),
+    ]));
+    let head: Text<'_> = head.iter().map(|pieces| line(pieces, width)).collect();
+    frame.render_widget(head, top);
+    table(frame, middle, place, &body(place, known));
+
+    let mut status = Vec::new();
+    if place.searching || !place.search.is_empty() {
+        status.push((format!("/{} ", readable(&place.search)), Tone::Plain));
+    }
+    status.push((readable(trouble), Tone::Bad));
+    let keys = match place.screen {
+        Screen::Task(..) => TASK_KEYS,
+        _ => LIST_KEYS,
+    };
+    let keys = line(&[(keys.to_owned(), Tone::Dim)], width);
+    frame.render_widget(Text::from(vec![line(&status, width), keys]), bottom);
+}
+
+fn table(frame: &mut Frame<'_>, area: Rect, place: &Place, body: &Body) {
+    // Each column gets its width while there is room, and the last one the rest.
+    let mut rest = usize::from(area.width).saturating_sub(POINTER.len());
+    let fit = |column: &Column| {
+        let width = column.width.unwrap_or(rest).min(rest);
+        rest = rest.saturating_sub(width + 1);
+        width
+    };
+    let widths: Vec<usize> = body.columns.iter().map(fit).collect();
+    let row = |pieces: &[Piece]| {
+        let cells = pieces.iter().zip(&body.columns).zip(&widths);
+        Row::new(cells.map(|((piece, column), width)| {
+            line(std::slice::from_ref(piece), *width).alignment(column.alignment)
+        }))
+    };
+    let lengths = widths
+        .iter()
+        .map(|width| u16::try_from(*width).unwrap_or(u16::MAX));
+    let table = Table::new(body.rows.iter().map(|pieces| row(pieces)), lengths)
+        .header(row(&body.titles(Tone::Dim)))
+        .highlight_symbol(POINTER)
+        .highlight_spacing(HighlightSpacing::Always);
+    let room = usize::from(area.height.saturating_sub(1)).max(1);
+    let at = place.row.min(body.rows.len().saturating_sub(1));
+    let mut state = match place.screen {
+        Screen::Task(..) => {
+            TableState::new().with_offset(body.rows.len().saturating_sub(at + room))
+        }
+        _ => TableState::new()
+            .with_offset(at / room * room)
+            .with_selected(at),
+    };
+    frame.render_stateful_widget(table, area, &mut state);
+}
+
+/// Ends in an ellipsis if it is wider than `room`.
+fn line(pieces: &[Piece], mut room: usize) -> Line<'static> {
+    let spans = pieces.iter().map(|(text, tone)| {
+        let span = Span::styled(
+            truncate_str(text, room.max(1), "…").into_owned(),
+            style(*tone),
+        );
+        room = room.saturating_sub(span.width());
+        span
+    });
+    spans.collect()
+}
+
+fn style(tone: Tone) -> Style {
+    let style = Style::new();
+    match tone {
+        Tone::Plain => style,
+        _ if !output::colours_wanted() => style,
+        Tone::Good => style.green(),
+        Tone::Busy => style.yellow(),
+        Tone::Bad => style.red().bold(),
+        Tone::Dim => style.dim(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ratatui::Terminal;
+    use ratatui::backend::TestBackend;
+    use serde_json::json;
+
+    use super::super::place::Task;
+    use super::super::screens::whole;
+    use super::*;
+
+    fn shown(place: &Place, known: &Known, (width, height): (u16, u16)) -> Vec<String> {
+        let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
+        let drawn = terminal.draw(|frame| draw(frame, place, known, "no\x1b[2J"));
+        let cells = &drawn.unwrap().buffer.content;
+        let lines = cells.chunks(usize::from(width.max(1)));
+        let lines = lines.map(|cells| cells.iter().map(|cell| cell.symbol()).collect::<String>());
+        lines.map(|line| line.trim_end().to_owned()).collect()
+    }
+
+    fn tasks(n: usize) -> Known {
+        let task = |i| {
+            json!({ "state": "running", "cpus": 1, "mem": 64, "since": 9e9,
+                "host": "a-very-long-host-name", "id": format!("web.{i}\x1b]2;x\x07") })
+        };
+        Known {
+            cluster: json!({ "tasks": n, "agents": 1, "answering": 1 }),
+            list: json!({ "matched": n, "rows": (0..n).map(task).collect::<Vec<_>>() }),
+            ..Known::default()
+        }
+    }
+
+    #[test]
+    fn the_selected_row_is_visible_and_has_the_columns_of_a_pipe() {
+        let (known, row) = (tasks(50), 42);
+        let place = Place {
+            row,
+            ..Place::default()
+        };
+        let lines = shown(&place, &known, (100, 12));
+        let piped = whole(&place, &known, false);
+        let header = "STATE        CPU-ALLOC  MEM-ALLOC     FOR  AGENT         TASK (50)";
+        assert_eq!(piped[4], header);
+        assert_eq!(lines[4], format!("  {header}"));
+        let selected = format!("> {}", piped[5 + row].trim_end());
+        assert!(
+            selected.ends_with("a-very-long-… web.42 ]2;x"),
+            "{selected}"
+        );
+        assert!(lines.contains(&selected), "{lines:#?}");
+        assert_eq!(lines[10], "no [2J");
+    }
+
+    #[test]
+    fn a_log_shows_its_end_and_marks_long_lines() {
+        let (framework, id) = ("f".to_owned(), "t".to_owned());
+        let place = Place {
+            screen: Screen::Task(Task { framework, id }, "stdout"),
+            ..Place::default()
+        };
+        let text = format!("{}\x1b[31m{}\n", "old\n".repeat(30), "x".repeat(30));
+        let known = Known {
+            tail: json!({ "text": text }),
+            ..Known::default()
+        };
+        let lines = shown(&place, &known, (12, 8));
+        assert_eq!(lines[4..6], ["  old", "  xxxxxxxxx…"]);
+    }
+
+    #[test]
+    fn every_window_size_can_be_drawn() {
+        let place = Place {
+            row: 2,
+            ..Place::default()
+        };
+        for width in [1, 2, 3, 20, 45] {
+            for height in 0..9 {
+                let lines = shown(&place, &tasks(3), (width, height));
+                assert_eq!(lines.len(), usize::from(height));
+            }
+        }
+    }
+}
