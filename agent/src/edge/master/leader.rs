@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use allotment_client::channel::endpoint;
 use allotment_client::leader as search;
 use allotment_client::{NoAnswer, Seeker};
 use allotment_proto::allot::GetLeaderResponse;
@@ -14,6 +15,7 @@ use tonic::transport::Channel;
 
 use super::home::Home;
 use super::link::{describe, status_text};
+use super::standby::Standby;
 
 /// A master whose machine is gone costs an agent no more than this before it asks the next one.
 /// A first packet that was lost is sent again after one second.
@@ -26,6 +28,10 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 /// The longest that an agent waits so as not to return together with all others; the session
 /// gives up on a connection after ten seconds.
 const SPREAD_MAX: Duration = Duration::from_secs(3);
+/// A standby connection waits this long, so that its handshake does not delay returning agents.
+const STANDBY_DELAY: Duration = Duration::from_secs(2);
+/// It also waits for this many spreads, and a random part of as many again.
+const STANDBY_SPREADS: u32 = 3;
 
 /// What a leader said for the day on which it is lost.
 #[derive(Debug, Clone)]
@@ -35,6 +41,7 @@ struct Succession {
     heir: String,
     /// Over how many seconds all agents return.
     spread: f64,
+    standby: Standby,
 }
 
 /// The latest term of leadership that an agent heard of, and in which cluster.
@@ -198,7 +205,12 @@ impl Leader {
 
     /// The leader that was lost, should it be there after all, or its heir.
     async fn follow(fence: &Fence, cluster: String, succession: Succession) -> Option<Self> {
-        let Succession { leader, heir, .. } = succession;
+        let Succession {
+            leader,
+            heir,
+            standby,
+            ..
+        } = succession;
         // A machine that is gone answers nothing, and meanwhile nobody can have been elected.
         let seeker = Search::of(fence);
         let again = search::reach(&seeker, &leader);
@@ -211,7 +223,10 @@ impl Leader {
                 (channel, leader, answer.cluster_id, None)
             }
             None => {
-                let channel = seeker.connect(&heir).await.ok()?;
+                let channel = match standby.take(&fence.credentials) {
+                    Some(channel) => channel,
+                    None => seeker.connect(&heir).await.ok()?,
+                };
                 (channel, heir, cluster, Some(leader))
             }
         };
@@ -252,6 +267,7 @@ impl Leader {
                 leader: self.url.clone(),
                 heir: format!("http://{heir}"),
                 spread: text(SPREAD)?.parse().ok()?,
+                standby: Standby::default(),
             })
         });
         if let Some(latest) = &mut *self.fence.latest() {
@@ -284,6 +300,29 @@ impl Leader {
         allotment_client::updates::watch(&self.fence.credentials, &self.url, &self.channel).await;
     }
 
+    /// Keeps a standby connection to the successor, for as long as this master leads.
+    pub(super) async fn stand_by(&self) {
+        let succession = self
+            .fence
+            .latest()
+            .as_ref()
+            .and_then(|latest| latest.succession.clone());
+        let Some(Succession {
+            heir,
+            spread,
+            standby,
+            ..
+        }) = succession
+        else {
+            return;
+        };
+        tokio::time::sleep(STANDBY_DELAY + (bounded(spread) + share_of(spread)) * STANDBY_SPREADS)
+            .await;
+        if let Ok(endpoint) = endpoint(&heir, CONNECT_TIMEOUT, KEEPALIVE) {
+            standby.keep(&self.fence.credentials, endpoint).await;
+        }
+    }
+
     /// Whether a message of this term may be obeyed.
     pub(super) fn may_say(&self, term: Option<u64>) -> bool {
         match (&self.cluster, term) {
@@ -295,10 +334,14 @@ impl Leader {
 
 /// A random part of a spread: all agents lose their leader in the same instant.
 fn share_of(seconds: f64) -> Duration {
-    let spread = Duration::try_from_secs_f64(seconds).unwrap_or_default();
     let (random, _) = uuid::Uuid::new_v4().as_u64_pair();
     let thousandths = u32::try_from(random % 1000).unwrap_or_default();
-    spread.min(SPREAD_MAX) * thousandths / 1000
+    bounded(seconds) * thousandths / 1000
+}
+
+fn bounded(spread_seconds: f64) -> Duration {
+    let spread = Duration::try_from_secs_f64(spread_seconds).unwrap_or_default();
+    spread.min(SPREAD_MAX)
 }
 
 /// An agent that looks for the leader of its cluster.
@@ -320,7 +363,7 @@ impl Seeker for Search<'_> {
     type Error = String;
 
     async fn connect(&self, url: &str) -> Result<Channel, String> {
-        let endpoint = allotment_client::channel::endpoint(url, CONNECT_TIMEOUT, KEEPALIVE);
+        let endpoint = endpoint(url, CONNECT_TIMEOUT, KEEPALIVE);
         let endpoint = endpoint.map_err(|error| describe(&error))?;
         let credentials = &self.fence.credentials;
         let connected = credentials.connect(&endpoint, Kind::Master).await;

@@ -212,7 +212,7 @@ async fn run(
     let (registered, is_registered) = tokio::sync::oneshot::channel();
     let beside = async {
         if is_registered.await.is_ok() {
-            tokio::join!(reports.forward(), leader.watch());
+            tokio::join!(reports.forward(), leader.watch(), leader.stand_by());
         }
         std::future::pending().await
     };
