@@ -5,10 +5,11 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
+use crate::jobs;
 use crate::report::{Number, clock, ms, percentile, table};
 
 /// Arguments.
@@ -25,6 +26,12 @@ const POLL: Duration = Duration::from_millis(1);
 /// An app that does not run by then never will.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// The longest that [`poll`] waits.
+const POLL_PATIENCE: Duration = Duration::from_secs(120);
+
+/// The command of an instance that only exists.
+pub(crate) const SLEEP: [&str; 2] = ["/bin/sleep", "1000"];
+
 impl Default for Args {
     fn default() -> Self {
         Self { times: 50 }
@@ -40,11 +47,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
             "cpus:2;mem:2048;disk:4096;ports:[31000-31999]",
             isolation,
         )?;
-        let url = cluster.services_url()?;
-        let address = url
-            .trim_start_matches("http://")
-            .trim_end_matches('/')
-            .to_owned();
+        let address = address(&cluster)?;
         let mut samples = Vec::with_capacity(args.times);
         for i in 0..=args.times {
             let id = format!("/app{i}");
@@ -95,6 +98,63 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         ));
     }
     table(&numbers);
+    Ok(())
+}
+
+fn address(cluster: &Cluster) -> anyhow::Result<String> {
+    let url = cluster.services_url()?;
+    Ok(url
+        .trim_start_matches("http://")
+        .trim_end_matches('/')
+        .to_owned())
+}
+
+/// Starts an app of `count` sleeping instances; the time from the request until all of them run.
+pub(crate) fn start_sleepers(cluster: &Cluster, count: usize) -> anyhow::Result<Duration> {
+    let address = address(cluster)?;
+    let app = json!({
+        "id": "/sleepers", "args": SLEEP, "cpus": 0.01, "mem": 16, "instances": count,
+        "portDefinitions": [],
+    });
+    let start = clock();
+    let (status, body) = http(&address, "POST", "/v2/apps", Some(&app))?;
+    ensure!(status == 201, "POST /v2/apps returned {status}: {body}");
+    poll(&format!("{count} instances to run"), || {
+        // Unlike the app's own route, the list leaves out the tasks.
+        let (_, body) = http(&address, "GET", "/v2/apps", None)?;
+        Ok(body["apps"][0]["tasksRunning"] == count)
+    })?;
+    Ok(start.elapsed())
+}
+
+/// Deletes that app, and waits until the agent has none of its containers left.
+pub(crate) fn stop_sleepers(cluster: &Cluster) -> anyhow::Result<()> {
+    let address = address(cluster)?;
+    http(&address, "DELETE", "/v2/apps/sleepers?force=true", None)?;
+    poll("the instances to stop", || {
+        let (_, tasks) = http(&address, "GET", "/v2/tasks", None)?;
+        let (_, deployments) = http(&address, "GET", "/v2/deployments", None)?;
+        Ok(tasks["tasks"] == json!([]) && deployments == json!([]))
+    })?;
+    jobs::await_idle_launcher(cluster);
+    Ok(())
+}
+
+/// Waits for a condition. The pause is a fiftieth of the time so far, so fast and slow systems are
+/// measured with the same relative error.
+pub(crate) fn poll(
+    what: &str,
+    mut is_done: impl FnMut() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    let start = clock();
+    while !is_done()? {
+        let waited = start.elapsed();
+        ensure!(
+            waited < POLL_PATIENCE,
+            "timed out after {POLL_PATIENCE:?} waiting for {what}"
+        );
+        std::thread::sleep(POLL.max(waited / 50));
+    }
     Ok(())
 }
 

@@ -1,11 +1,12 @@
 //! What an idle `allot local` with three agents costs: memory and CPU of all its processes.
+//! Also the memory that each sleeping task adds.
 
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cluster::Role;
-use crate::cpu;
+use crate::cluster::{Cluster, Role};
 use crate::report::{Number, clock, table};
+use crate::{app, cpu};
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
@@ -13,11 +14,17 @@ pub(crate) struct Args {
     /// Seconds to watch, after five to settle
     #[arg(long, default_value_t = Self::default().seconds)]
     seconds: u64,
+    /// Sleeping tasks for the memory per task
+    #[arg(long, default_value_t = Self::default().tasks, value_parser = clap::value_parser!(u16).range(1..=4000))]
+    tasks: u16,
 }
 
 impl Default for Args {
     fn default() -> Self {
-        Self { seconds: 30 }
+        Self {
+            seconds: 30,
+            tasks: 1000,
+        }
     }
 }
 
@@ -59,7 +66,38 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
             "",
         ),
     ]);
+    drop(local);
+    table(&per_task(allot, args.tasks)?);
     Ok(())
+}
+
+/// The growth of each component's private memory, without the tasks' own processes.
+fn per_task(allot: &Path, n_tasks: u16) -> anyhow::Result<Vec<Number>> {
+    let cluster = Cluster::start(allot, "cpus:128;mem:65536;disk:1000000", "auto")?;
+    let private = || -> anyhow::Result<Vec<u64>> {
+        std::thread::sleep(Duration::from_secs(2));
+        let pids = cluster.pids().into_iter();
+        pids.map(|(_, pid)| Ok(usage(pid)?.private_kib)).collect()
+    };
+    let before = private()?;
+    app::start_sleepers(&cluster, n_tasks.into())?;
+    let after = private()?;
+    app::stop_sleepers(&cluster)?;
+    let components = cluster
+        .pids()
+        .into_iter()
+        .zip(before.into_iter().zip(after));
+    let involved = components.filter(|((name, _), _)| *name != "batch");
+    let numbers = involved.map(|((name, _), (before, after))| {
+        let each = after.saturating_sub(before) as f64 / f64::from(n_tasks);
+        let (name, target) = match name {
+            "agent" => ("agent, launcher and init", "400 KiB"),
+            name => (name, ""),
+        };
+        let what = format!("{n_tasks} sleeping tasks: private memory each, {name}");
+        Number::new(&what, format!("{each:.0} KiB"), target, "")
+    });
+    Ok(numbers.collect())
 }
 
 #[derive(Debug, Default)]
@@ -67,6 +105,8 @@ struct Usage {
     processes: usize,
     rss_kib: u64,
     pss_kib: u64,
+    /// Without `sleep`.
+    private_kib: u64,
     cpu_s: f64,
 }
 
@@ -91,6 +131,9 @@ fn usage(root: u32) -> anyhow::Result<Usage> {
         sum.processes += 1;
         sum.rss_kib += field("Rss:");
         sum.pss_kib += field("Pss:");
+        if std::fs::read_to_string(format!("{dir}/comm")).is_ok_and(|name| name != "sleep\n") {
+            sum.private_kib += field("Private_Clean:") + field("Private_Dirty:");
+        }
         sum.cpu_s += cpu::times(pid)?.own.as_secs_f64();
         todo.extend(cpu::children(pid));
     }

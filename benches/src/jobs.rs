@@ -64,10 +64,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     // Kept until all is measured: what a cluster leaves is deleted with it, and that would slow
     // the next one down.
     let mut clusters = Vec::new();
-    for (isolation, target, peer) in [
-        ("none", "1300 jobs/s", "HyperQueue 1243 jobs/s"),
-        ("auto", "600 jobs/s", ""),
-    ] {
+    for (isolation, target) in [("none", "1300 jobs/s"), ("auto", "600 jobs/s")] {
         if args
             .isolation
             .as_ref()
@@ -94,7 +91,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
             ),
             rate(run.took),
             target,
-            peer,
+            "",
         ));
         for (process, used) in run.used {
             let per_job = used.as_secs_f64() / args.jobs as f64 * 1e6;
@@ -108,6 +105,15 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     }
     table(&numbers);
     Ok(())
+}
+
+/// The time from submission until all of so many `true` jobs are complete.
+pub(crate) fn time(cluster: &Cluster, jobs: usize) -> anyhow::Result<Duration> {
+    let args = Args {
+        jobs,
+        ..Args::default()
+    };
+    Ok(through_the_queue(cluster, &args)?.took)
 }
 
 struct Run {
@@ -143,12 +149,7 @@ fn through_the_queue(cluster: &Cluster, args: &Args) -> anyhow::Result<Run> {
     }
     let took = start.elapsed();
     // What a container used shows when its init is reaped, and that serves others for a moment.
-    for _ in 0..100 {
-        if launchers(cluster).all(|launcher| cpu::children(launcher).is_empty()) {
-            break;
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    await_idle_launcher(cluster);
     let after = used(cluster)?;
     let mut used = Vec::new();
     for ((process, before), (_, after)) in before.into_iter().zip(after) {
@@ -164,6 +165,16 @@ fn through_the_queue(cluster: &Cluster, args: &Args) -> anyhow::Result<Run> {
         took,
         used,
     })
+}
+
+/// Waits up to 5 s for the launcher's idle container inits to exit.
+pub(crate) fn await_idle_launcher(cluster: &Cluster) {
+    for _ in 0..100 {
+        if launchers(cluster).all(|launcher| cpu::children(launcher).is_empty()) {
+            break;
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
 }
 
 fn launchers(cluster: &Cluster) -> impl Iterator<Item = u32> {
@@ -195,7 +206,7 @@ fn used(cluster: &Cluster) -> anyhow::Result<Vec<(String, Times)>> {
 /// at every such inode again before it gives one out (`recently_deleted`), which is a millisecond
 /// after 10,000 sandboxes went. Then the disk is measured, and not the queue: wait five minutes or
 /// choose another place with TMPDIR.
-fn inodes(folder: &Path) -> anyhow::Result<Duration> {
+pub(crate) fn inodes(folder: &Path) -> anyhow::Result<Duration> {
     const TIMES: u32 = 200;
     let folder = folder.join("inodes");
     std::fs::create_dir(&folder)?;

@@ -10,6 +10,7 @@
 //! - [`allocator`]: the allocation module alone, on the workloads that Mesos' was measured with.
 //! - [`fairness`]: who gets what over hours, simulated.
 //! - [`masters`]: three masters, with thousands of simulated agents.
+//! - [`peers`]: Allotment beside `xargs`, HyperQueue and Nomad.
 //! - [`queue`]: the batch queue at size.
 //! - [`contention`]: backfill, a full cluster and oversubscription.
 //! - `faults` of the library: a cluster under load while everything fails that can.
@@ -30,6 +31,7 @@ mod idle;
 mod images;
 mod jobs;
 mod masters;
+mod peers;
 mod queue;
 mod report;
 mod run;
@@ -77,11 +79,13 @@ enum What {
     Run(run::Args),
     /// Short jobs through the batch queue, plain and isolated, beside `xargs -P2`
     Jobs(jobs::Args),
+    /// Compare jobs and instances with `xargs -P2`, HyperQueue and Nomad in one run; needs root
+    Peers(peers::Args),
     /// The batch queue at size: a million jobs, `condor_q`, matching, short jobs, a DAG
     Queue(queue::Args),
     /// Containers from images, with networks of their own, beside Docker; needs root
     Images(images::Args),
-    /// Memory and CPU of an idle local cluster with three agents
+    /// Memory and CPU of an idle local cluster with three agents, and memory per task
     Idle(idle::Args),
     /// Two elastic frameworks on one shared cluster against a static half-half split
     Sharing(sharing::Args),
@@ -144,6 +148,7 @@ fn main() -> anyhow::Result<()> {
         What::Run(args) => run::measure(&allot, &args),
         What::Images(args) => images::measure(&allot, &args),
         What::Jobs(args) => jobs::measure(&allot, &args),
+        What::Peers(args) => peers::measure(&allot, &args),
         What::Queue(args) => queue::measure(&allot, &args),
         What::Idle(args) => idle::measure(&allot, &args),
         What::Sharing(args) => sharing::measure(&allot, &args),

@@ -5,17 +5,14 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use super::trio::Trio;
-use super::{Place, knowledge, number, rate, writes};
+use super::{Place, number, rate, writes};
 use crate::cluster::Role;
 use crate::report::{Number, clock, note};
 
-const AGENTS: usize = 10_000;
 /// Pairs of runs; the middle one counts.
 const PAIRS: usize = 3;
 
 pub(super) fn measure(place: &Place<'_>, seconds: u64) -> anyhow::Result<Vec<Number>> {
-    let agents = (AGENTS / place.shrink).max(1);
-    let back = |place: &Place<'_>| anyhow::Ok(knowledge::back(place, agents)?.took.as_secs_f64());
     Ok(vec![
         ratio(place, "registry writes, 64 clients", |place| {
             writes::rate(place, seconds)
@@ -23,11 +20,6 @@ pub(super) fn measure(place: &Place<'_>, seconds: u64) -> anyhow::Result<Vec<Num
         ratio(place, "tasks through the leader", |place| {
             Ok(rate::rate(place, seconds)?.0)
         })?,
-        ratio(
-            place,
-            &format!("leaderships until {agents} agents are known, a second"),
-            |place| Ok(back(place)?.recip()),
-        )?,
         joined(place)?,
     ])
 }

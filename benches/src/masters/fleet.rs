@@ -41,6 +41,10 @@ pub(super) struct Counts {
     pub(super) closed: AtomicU64,
     /// Tasks that run on, and whose first update was acknowledged.
     pub(super) settled: AtomicU64,
+    /// Standby connections that were opened.
+    pub(super) standbys: AtomicU64,
+    pub(super) full_handshakes: AtomicU64,
+    pub(super) resumed_handshakes: AtomicU64,
 }
 
 /// One leader's time, as agents see it.
@@ -64,6 +68,7 @@ impl Counts {
 #[derive(Debug)]
 pub(super) struct Fleet {
     pub(super) counts: Arc<Counts>,
+    pub(super) n_lines: u64,
     _agents: JoinSet<()>,
 }
 
@@ -74,17 +79,22 @@ impl Fleet {
         let counts = Arc::new(Counts::default());
         let per_line = n.div_ceil(CONNECTIONS_MAX).max(1);
         let mut agents = JoinSet::new();
-        let new = || Arc::new(Line::new(masters, trio.agent()));
+        let new = || Arc::new(Line::new(masters, trio.agent(), Arc::clone(&counts)));
         let mut line = new();
         for number in 0..n {
             if number % per_line == 0 {
                 line = new();
             }
             let agent = Agent::new(number, resources, Arc::clone(&counts));
-            agents.spawn(agent.live(Arc::clone(&line)));
+            agents.spawn(agent.live(Arc::clone(&line), trio.has_standby));
         }
         let _agents = agents;
-        Self { counts, _agents }
+        let n_lines = n.div_ceil(per_line) as u64;
+        Self {
+            counts,
+            n_lines,
+            _agents,
+        }
     }
 }
 
@@ -131,7 +141,7 @@ impl Agent {
     }
 
     /// One session after the other, without end.
-    async fn live(mut self, line: Arc<Line>) {
+    async fn live(mut self, line: Arc<Line>, has_standby: bool) {
         let mut connection = 0;
         loop {
             let next = self.next.take();
@@ -144,14 +154,19 @@ impl Agent {
                 tokio::time::sleep(place.spread.mul_f64(fastrand::f64())).await;
             }
             // However it ended: on to the next one.
-            let _ = self.session(&place).await;
+            let _ = self.session(&place, has_standby.then_some(&line)).await;
             let back_off = BACK_OFF * 2_u32.pow(self.n_failures.min(6));
             self.n_failures += 1;
             tokio::time::sleep(back_off.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
         }
     }
 
-    async fn session(&mut self, place: &Place) -> Result<(), h2::Error> {
+    /// `standby` is the line, if it is to keep a connection to the successor.
+    async fn session(
+        &mut self,
+        place: &Place,
+        standby: Option<&Arc<Line>>,
+    ) -> Result<(), h2::Error> {
         let registration = self.registration();
         let session = place.connection.connect(registration, place.lost()).await;
         let Some(session) = session else {
@@ -169,6 +184,9 @@ impl Agent {
                 Some(Heard::Registered(registered)) => {
                     self.info.id = Some(registered.agent_id);
                     self.n_failures = 0;
+                    if let (Some(line), Some(Next::Successor(successor))) = (standby, &self.next) {
+                        line.stand_by(place, successor.clone(), self.spread);
+                    }
                     let registered_with = registered.master_id;
                     {
                         let counts = self.counts.registered.lock();

@@ -54,6 +54,9 @@ pub(super) struct Back {
     /// CPU of the leader, and of the agents.
     pub(super) leader: Duration,
     pub(super) agents: Duration,
+    /// TLS handshakes of the agents in that time.
+    pub(super) n_full_handshakes: u64,
+    pub(super) n_resumed_handshakes: u64,
 }
 
 /// So many agents, frameworks with tasks on all of them, and how many tasks those are.
@@ -101,10 +104,19 @@ pub(super) fn back(place: &Place<'_>, n_agents: usize) -> anyhow::Result<Back> {
     let mut trio = Trio::start(place)?;
     let masters = trio.addresses();
     let (fleet, _lasting, n_tasks) = filled(&trio, n_agents)?;
+    let counts = &fleet.counts;
+    if trio.has_standby {
+        until("every agent has a standby connection", || {
+            (counts.standbys.load(Ordering::Relaxed) >= fleet.n_lines).then_some(())
+        })?;
+    }
+    let handshakes =
+        || [&counts.full_handshakes, &counts.resumed_handshakes].map(|n| n.load(Ordering::Relaxed));
     let leader = trio.leader()?;
     let before = fleet.counts.leaderships();
     let own = || Ok::<_, anyhow::Error>(cpu::times(std::process::id())?.own);
     let (used, own_used) = (trio.cpu()?, own()?);
+    let [full_before, resumed_before] = handshakes();
     let died = clock();
     trio.kill(leader)?;
     let first = until("the next leader knows every agent", || {
@@ -116,6 +128,7 @@ pub(super) fn back(place: &Place<'_>, n_agents: usize) -> anyhow::Result<Back> {
             .map(|(_, new)| new.since)
     })?;
     let took = died.elapsed();
+    let [full, resumed] = handshakes();
     let (uses, own_uses) = (trio.cpu()?, own()?);
     let first = ms(first.duration_since(died));
     note(&format!(
@@ -133,6 +146,8 @@ pub(super) fn back(place: &Place<'_>, n_agents: usize) -> anyhow::Result<Back> {
         took,
         leader: of_leader(&uses).saturating_sub(of_leader(&used)),
         agents: own_uses.saturating_sub(own_used),
+        n_full_handshakes: full - full_before,
+        n_resumed_handshakes: resumed - resumed_before,
     })
 }
 

@@ -3,12 +3,16 @@
 //! It goes the way of an agent (`docs/design/replication.md`, finding the leader): to the successor
 //! of the leader that it lost, or else it asks any master, which answers when somebody leads.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use allotment_framework_sdk::security::Credentials;
 use allotment_proto::allot;
+use rustls::HandshakeKind;
 use tokio::sync::Mutex;
 
+use super::fleet::Counts;
 use super::wire::{Connection, Next};
 
 /// How long a master is asked to wait until somebody leads.
@@ -17,6 +21,11 @@ const WAIT_MS: u32 = 4000;
 const READY_MS: u32 = 1000;
 /// Nobody leads: the pause before all are asked again.
 const PAUSE: Duration = Duration::from_millis(50);
+/// As in the agent: the longest spread, and the multiple of it after which standby connections open.
+const SPREAD_MAX: Duration = Duration::from_secs(3);
+const STANDBY_SPREADS: u32 = 3;
+/// As in the agent, added to that time.
+const STANDBY_DELAY: Duration = Duration::from_secs(2);
 
 /// A connection to the leader, or to the master that is to be the next.
 #[derive(Debug, Clone)]
@@ -44,16 +53,42 @@ pub(super) struct Line {
     masters: Vec<String>,
     shown: Credentials,
     place: Mutex<Option<Place>>,
+    /// The successor's URL, and an idle connection to it.
+    standby: Mutex<Option<(String, Connection)>>,
+    /// The last place for which a standby connection was requested.
+    standby_for: AtomicU64,
+    counts: Arc<Counts>,
 }
 
 impl Line {
     /// `host:port` of each master, and what is shown to them.
-    pub(super) fn new(masters: &[String], shown: Credentials) -> Self {
+    pub(super) fn new(masters: &[String], shown: Credentials, counts: Arc<Counts>) -> Self {
         Self {
             masters: masters.iter().map(|at| format!("http://{at}")).collect(),
             shown,
             place: Mutex::new(None),
+            standby: Mutex::new(None),
+            standby_for: AtomicU64::new(0),
+            counts,
         }
+    }
+
+    /// Connects to the successor once all agents have had time to return; once for each place.
+    pub(super) fn stand_by(self: &Arc<Self>, place: &Place, successor: String, spread: Duration) {
+        if self.standby_for.fetch_max(place.number, Ordering::Relaxed) >= place.number {
+            return;
+        }
+        let delay = (spread.min(SPREAD_MAX) * STANDBY_SPREADS).mul_f64(1.0 + fastrand::f64());
+        let line = Arc::downgrade(self);
+        tokio::spawn(async move {
+            tokio::time::sleep(STANDBY_DELAY + delay).await;
+            if let Some(line) = line.upgrade()
+                && let Some(connection) = line.open(&successor).await
+            {
+                *line.standby.lock().await = Some((successor, connection));
+                line.counts.standbys.fetch_add(1, Ordering::Relaxed);
+            }
+        });
     }
 
     /// A connection newer than the one that broke; whoever comes first makes it. An agent knows
@@ -104,8 +139,13 @@ impl Line {
         if let Some(Asked::Leads(again)) = self.ask(&old.url, READY_MS).await {
             return Some(again);
         }
+        let standby = self.standby.lock().await.take();
+        let connection = match standby {
+            Some((url, connection)) if url == successor => connection,
+            _ => self.open(successor).await?,
+        };
         Some(Place {
-            connection: self.open(successor).await?,
+            connection,
             url: successor.to_owned(),
             lost: Some(old.url),
             spread: Duration::ZERO,
@@ -114,7 +154,14 @@ impl Line {
     }
 
     async fn open(&self, url: &str) -> Option<Connection> {
-        Connection::open(&self.shown, url.strip_prefix("http://")?).await
+        let connection = Connection::open(&self.shown, url.strip_prefix("http://")?).await?;
+        let count = match connection.handshake {
+            None => return Some(connection),
+            Some(HandshakeKind::Resumed) => &self.counts.resumed_handshakes,
+            Some(_) => &self.counts.full_handshakes,
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+        Some(connection)
     }
 
     async fn ask(&self, url: &str, wait_ms: u32) -> Option<Asked> {

@@ -7,7 +7,7 @@
 //!
 //! - [`trio`]: the masters. - [`fleet`], [`mod@line`], [`wire`], [`encoded`]: agents. -
 //!   [`load_clients`]: frameworks.
-//! - [`failover`], [`knowledge`], [`rate`], [`writes`]: one question each; [`encrypted`]: what they are
+//! - [`failover`], [`knowledge`], [`rate`], [`reconnect`], [`writes`]: one question each; [`encrypted`]: what they are
 //!   when nobody can read along; [`page`]: what a browser sees of them.
 
 mod encoded;
@@ -19,6 +19,7 @@ mod line;
 mod load_clients;
 mod page;
 mod rate;
+mod reconnect;
 pub(crate) mod services;
 mod trio;
 mod wire;
@@ -68,7 +69,9 @@ enum What {
     Rate,
     /// What a live task costs the leader, at 1,000,000
     Memory,
-    /// Writes, tasks and the return of 10,000 agents, encrypted beside clear; and how soon a machine joins
+    /// The failover of 10,000 agents with TLS beside plaintext
+    Reconnect,
+    /// Writes and tasks, encrypted beside clear; and how soon a machine joins
     Encrypted,
     /// The page in Chromium: a local cluster, and 10,000 agents with 100,000 tasks
     Page,
@@ -99,6 +102,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         What::Memory,
         What::Knowledge,
         What::KnowledgeLarge,
+        What::Reconnect,
         What::Encrypted,
         What::Page,
     ];
@@ -113,6 +117,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
             runtime: &runtime,
             shrink: args.shrink.max(1),
             is_secured: false,
+            has_standby: true,
         };
         let measured = match what {
             What::Writes => writes::measure(&place, args.seconds),
@@ -122,6 +127,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
             What::Rate => rate::measure_rate(&place, args.seconds),
             What::Memory => rate::measure_memory(&place),
             What::Page => page::measure(&place),
+            What::Reconnect => reconnect::measure(&place),
             What::Encrypted => encrypted::measure(&place, args.seconds),
         };
         match measured {
@@ -143,6 +149,8 @@ struct Place<'a> {
     shrink: usize,
     /// Masters have certificates, and take nothing in the clear.
     is_secured: bool,
+    /// With TLS, agents keep a connection to the successor, as real ones do.
+    has_standby: bool,
 }
 
 /// Says a number at once, and keeps it for the table.

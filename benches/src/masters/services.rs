@@ -48,6 +48,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         runtime: &runtime,
         shrink,
         is_secured: false,
+        has_standby: true,
     })?;
     let fleet = Fleet::start(&trio, AGENTS, &AGENT.parse()?);
     until("all agents are there", || {

@@ -26,6 +26,8 @@ pub(super) struct Trio {
     running: [Option<Role>; 3],
     /// What simulated agents show; nothing to masters in the clear.
     agents: Option<Material>,
+    /// Whether simulated agents keep a connection to the successor.
+    pub(super) has_standby: bool,
 }
 
 /// Where the first master keeps the administrator's credentials.
@@ -51,6 +53,7 @@ impl Trio {
             ports,
             running: [None, None, None],
             agents: None,
+            has_standby: place.is_secured && place.has_standby,
         };
         let own = Credentials::of_process()?;
         own.forget();

@@ -9,12 +9,14 @@ use std::time::Duration;
 use allotment_framework_sdk::security::{Credentials, Kind};
 use allotment_proto::allot;
 use allotment_proto::session::{HEIR, LEADER, LOST, OF_CLUSTER, SPREAD};
+use allotment_security::dial::Stream;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::uri::{Authority, Scheme};
 use http::{HeaderValue, Method, Request, Uri, header};
 use prost::Message;
+use rustls::HandshakeKind;
 
 /// As tonic's client has them.
 const STREAM_WINDOW: u32 = 2 << 20;
@@ -50,6 +52,8 @@ pub(super) fn framed(message: &impl Message) -> Bytes {
 pub(super) struct Connection {
     requests: SendRequest<Bytes>,
     authority: Authority,
+    /// `None` without TLS.
+    pub(super) handshake: Option<HandshakeKind>,
 }
 
 impl Connection {
@@ -61,6 +65,10 @@ impl Connection {
             .open(Kind::Master, authority.host(), port)
             .await
             .ok()?;
+        let handshake = match &socket {
+            Stream::Tls(stream) => stream.get_ref().1.handshake_kind(),
+            Stream::Clear(_) => None,
+        };
         let mut client = h2::client::Builder::new();
         let client = client
             .enable_push(false)
@@ -73,6 +81,7 @@ impl Connection {
         Some(Self {
             requests,
             authority,
+            handshake,
         })
     }
 

@@ -291,10 +291,7 @@ fn short(allot: &Path, layers: usize) -> anyhow::Result<Vec<Number>> {
     let times = |a: Duration, b: Duration| format!("{:.2} x", a.div_duration_f64(b));
     // Kept until all is measured: deleting the sandboxes of one would slow the next down.
     let mut clusters = Vec::new();
-    for (isolation, target, peer) in [
-        ("none", ">= 1 x", "HyperQueue 0.61 x"),
-        ("auto", ">= 0.6 x", ""),
-    ] {
+    for (isolation, target) in [("none", ">= 1 x"), ("auto", ">= 0.7 x")] {
         let cluster = Cluster::start(allot, "cpus:128;mem:65536;disk:1000000", isolation)?;
         let run = |words: &[&str], text: String| {
             std::fs::write(cluster.folder().join("work"), text)?;
@@ -313,7 +310,7 @@ fn short(allot: &Path, layers: usize) -> anyhow::Result<Vec<Number>> {
             ),
             times(floor, took),
             target,
-            peer,
+            "",
         ));
         if isolation == "none" {
             std::fs::write(cluster.folder().join("node.sub"), format!("{TRUE}queue\n"))?;
