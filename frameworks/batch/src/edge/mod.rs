@@ -1,8 +1,8 @@
 //! The process around the queue.
 //!
-//! - [`service`]: the queue as a service of the SDK's runtime; [`database`]: its storage.
-//! - [`routes`]: what is served, and to whom; [`serve`](mod@serve): the gRPC methods.
-//! - [`explain`]: `/v1/why`.
+//! - [`service`]: the queue as a service of the SDK's runtime; `database`: its storage.
+//! - `routes`: what is served, and to whom; [`serve`](mod@serve): the gRPC methods.
+//! - `explain`: `/v1/why`.
 //! - [`http`]: what is served beside gRPC; [`places`]: where jobs will write.
 //! - [`transfer`]: output from the agents of ended runs; [`output_files`]: into its files here.
 //! - [`spool`]: input goes to agents on other machines.
