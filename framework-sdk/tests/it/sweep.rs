@@ -3,7 +3,7 @@
 #![allow(dead_code, reason = "its main function is not called here")]
 
 #[path = "../../../examples/frameworks/sweep.rs"]
-mod sweep;
+mod example;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use std::rc::Rc;
 use allotment_framework_sdk::testing::Harness;
 use allotment_framework_sdk::{Call, Command, Event, Task};
 use allotment_types::Timestamp;
-use sweep::Sweep;
+use example::Sweep;
 
 fn task(id: &str) -> Task {
     let needs = "cpus:1; mem:32".parse().unwrap();

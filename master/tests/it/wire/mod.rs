@@ -347,6 +347,7 @@ async fn a_task_goes_from_offer_to_acknowledged_end_over_the_wire() {
 /// Set in the master's process, which is this binary running the test that kills it.
 const MASTER_FOLDER: &str = "ALLOT_TEST_MASTER";
 
+#[expect(clippy::print_stdout, reason = "the parent reads the address")]
 async fn serve_until_killed(folder: &Path) -> ! {
     let mut master = start(config(folder)).await.unwrap();
     println!("\nserving {}", master.url());
