@@ -145,7 +145,7 @@ fn a_new_framework_is_replicated_authenticated_and_explained() {
     leader.kill_9();
     eventually("the standby leads", || {
         let metrics = ask(&as_member, &format!("{url}/metrics"), &[]).1;
-        metrics.contains("keeper_leading 1").then_some(())
+        metrics.contains("\nkeeper_leading 1\n").then_some(())
     });
     let why = cluster.by(&member, &["why", "keeper/small"]).ok();
     assert!(why.starts_with("daemon small is running"), "{why}");

@@ -155,7 +155,8 @@ fn real_spark_runs_in_both_modes_on_a_secured_cluster() {
     );
     let token = cluster.token(&["token", "add", "program", "spark"]);
     cluster.start_role("spark", &["--join", &token, "--shared", text(&shared)]);
-    let alice = cluster.person("alice", &["run:eng"]);
+    // A team's account could not read Spark, which is in the home directory of the test's user.
+    let alice = cluster.person("alice", &["run:eng", "as:*"]);
     let allot = |args: &[&str]| finish(command(args).env("ALLOT_CREDENTIALS", &alice));
     let analyst = Analyst::new(&home, allot);
     let job = "import pyspark\nwith pyspark.SparkContext() as spark: print('sum', spark.range(101).sum())";
