@@ -1,6 +1,6 @@
 //! Converts a Compose file into a group of apps, without contacting the cluster.
 //!
-//! Every key is converted or named in a note. [`Fields`] enforces this: it reports the keys that
+//! Every key is converted or named in a note. `Fields` enforces this: it reports the keys that
 //! nothing has read.
 //!
 //! - `variables`, `dotenv`: interpolation, `.env` and `env_file`.
