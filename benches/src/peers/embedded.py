@@ -10,20 +10,20 @@ slow down.
 import sys
 import time
 
-from hyperqueue import Client, Job
-from hyperqueue.cluster import LocalCluster, WorkerConfig
+from hyperqueue import Client, Job  # type: ignore[import-not-found]
+from hyperqueue.cluster import LocalCluster, WorkerConfig  # type: ignore[import-not-found]
 
 
 class Unfinished(Exception):
     pass
 
 
-def leave_if_unfinished(jobs):
+def leave_if_unfinished(jobs: dict[int, dict[str, int]]) -> None:
     if not all(job["completed"] for job in jobs.values()):
         raise Unfinished
 
 
-def timed(client, n_jobs):
+def timed(client: Client, n_jobs: int) -> float:
     job = Job()
     for _ in range(n_jobs):
         job.program(["/bin/true"], stdout=None, stderr=None)
