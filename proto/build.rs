@@ -9,7 +9,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "mesos/v1/maintenance.proto",
         "mesos/v1/quota.proto",
         "mesos/v1/master.proto",
+        "allot/v1/declared.proto",
         "allot/v1/demand.proto",
+        "allot/v1/groups.proto",
         "allot/v1/host.proto",
         "allot/v1/network.proto",
         "allot/v1/plan.proto",
@@ -94,6 +96,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".mesos.v1.Resource.disk")
         .boxed(".mesos.v1.Resource.reservation")
         .boxed(".mesos.v1.ContainerInfo.startup")
+        .boxed(".mesos.v1.ContainerInfo.lifecycle")
+        .boxed(".mesos.v1.ContainerInfo.shared_volumes")
+        .boxed(".mesos.v1.ContainerInfo.pull_config")
+        .boxed(".mesos.v1.TaskStatus.lifecycle")
+        .boxed(".mesos.v1.scheduler.Call.declaration")
         .boxed(".mesos.v1.TaskInfo.executor")
         .boxed(".mesos.v1.TaskInfo.container")
         .boxed(".mesos.v1.TaskInfo.health_check")

@@ -91,6 +91,7 @@ pub fn status(status: &mesos::TaskStatus) -> mesos::TaskStatus {
         exit: None,
         sandbox: None,
         failed_step: None,
+        lifecycle: None,
         ..status.clone()
     }
 }

@@ -10,12 +10,15 @@ use crate::mesos::{self, AgentInfo, Attribute};
 pub const ATTRIBUTE: &str = "allot.features";
 /// The word for `ContainerInfo.startup`.
 pub const STARTUP: &str = "startup";
+/// The word for lifecycles and shared volumes in task groups.
+pub const GROUPS: &str = "groups";
 
 /// The attribute for the offers of `agent`, or `None` if it has no known feature.
 pub fn attribute(agent: &AgentInfo) -> Option<Attribute> {
     let words = agent.features().filter_map(|feature| match feature {
         Feature::Unknown | Feature::ResizeVolume => None,
         Feature::Startup => Some(STARTUP),
+        Feature::Groups => Some(GROUPS),
     });
     let value = words.collect::<Vec<_>>().join(" ");
     (!value.is_empty()).then(|| Attribute {

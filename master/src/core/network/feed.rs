@@ -126,6 +126,7 @@ impl Core {
                         updates: &[allot::NetworkUpdate],
                         configure: bool| {
             let mut settings = configure.then(|| allot::NetworkSettings {
+                zones: Vec::new(),
                 agent_id: id.to_string(),
                 subnet: network.subnets.assigned(id).map(range_to_wire),
                 vip_ranges: config.vip_ranges().map(range_to_wire).collect(),

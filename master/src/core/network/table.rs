@@ -131,6 +131,7 @@ impl Table {
     /// Removes the record if there are no hosts.
     pub(super) fn set_record(&mut self, name: &str, hosts: Vec<String>) {
         let row = (!hosts.is_empty()).then(|| NetworkRecord {
+            alias_of: None,
             name: name.to_owned(),
             hosts,
         });

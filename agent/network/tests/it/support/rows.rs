@@ -19,6 +19,7 @@ pub(crate) fn reset(n: u8) -> NetworkUpdate {
     NetworkUpdate {
         reset: Some(true),
         settings: Some(NetworkSettings {
+            zones: Vec::new(),
             agent_id: n.to_string(),
             subnet: Some(range([10, 213, n, 0], 24)),
             vip_ranges: vec![range([10, 214, 0, 0], 16)],
