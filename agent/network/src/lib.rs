@@ -6,7 +6,7 @@
 //! - `names`: whose links and rules are whose.
 //!
 //! What is done:
-//! - [`networks`]: the networks of one agent; `attach`, `detach`, `resume` and `table` are parts of it.
+//! - [`networks`]: the networks of one agent; `attach`, `reattach`, `detach`, `resume` and `table` are parts of it.
 //! - `forwarding`: IP forwarding for containers alone.
 //! - `kernel`: namespaces, links, routes and nftables.
 //! - `ports`: sockets for what the kernel does not pass on.
@@ -28,6 +28,7 @@ mod kernel;
 mod names;
 pub mod networks;
 mod ports;
+mod reattach;
 pub mod request;
 mod resolver;
 mod resume;

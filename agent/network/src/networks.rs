@@ -142,6 +142,21 @@ impl Networks {
         }
     }
 
+    /// The network that an earlier agent attached for `request`; `None` if it must be attached anew.
+    ///
+    /// `namespace` is that of a process that is still in it. Without one, the namespace has ended,
+    /// and the built-in bridge creates another with the same address.
+    ///
+    /// # Errors
+    /// As [`Networks::attach`].
+    pub async fn reattach(
+        &self,
+        request: &Request,
+        namespace: Option<OwnedFd>,
+    ) -> Result<Option<Attached>, String> {
+        self.agent.reattach(request, namespace).await
+    }
+
     /// Takes everything back that [`Networks::attach`] gave, after the container's end.
     pub async fn detach(&self, container: &str) {
         self.agent.detach(container).await;

@@ -18,15 +18,25 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// After how long a check that could not be tried is tried again, where its interval is longer:
 /// what kept it from being tried, a launcher that is just being replaced, is over by then.
-const NOT_MADE_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const NOT_MADE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Which of a task's two checks.
+/// Which of a task's checks, probes and hooks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Which {
     /// It reports.
     Check,
     /// It ends the task when it fails too often.
     Health,
+    /// The startup probe of its lifecycle.
+    Startup,
+    /// Its liveness probe.
+    Liveness,
+    /// Its readiness probe.
+    Readiness,
+    /// The hook after its start.
+    PostStart,
+    /// The hook before its stop signal.
+    PreStop,
 }
 
 /// What to try: inside the task's container, or on this machine's loopback address.
@@ -52,6 +62,8 @@ pub enum Probe {
         /// To which port.
         port: u16,
     },
+    /// The network action of a lifecycle.
+    Request(Box<super::Request>),
 }
 
 /// What came of it.
@@ -75,6 +87,13 @@ pub enum Probed {
     /// It could not be tried, for reasons that are not the task's, as a clause; so it says nothing
     /// about the task.
     NotMade(String),
+}
+
+impl Probed {
+    /// Why this is a failure, if it is one. HTTP statuses from 200 to 399 are a success.
+    pub(super) fn fault(&self) -> Option<String> {
+        Health::default().fault(self)
+    }
 }
 
 /// What a task has to do about it.
@@ -254,7 +273,7 @@ fn http_probe((tls, ipv6): (bool, bool), number: u32, path: &str) -> Result<Prob
     })
 }
 
-fn port(number: u32) -> Result<u16, String> {
+pub(super) fn port(number: u32) -> Result<u16, String> {
     match u16::try_from(number) {
         Ok(port) if port > 0 => Ok(port),
         _ => Err(format!(
@@ -294,12 +313,12 @@ impl Checker {
     pub(super) fn recover(&mut self, findings: &Findings) {
         self.began = findings.began;
         match self.which {
-            Which::Check if findings.last.is_some() => self.last.clone_from(&findings.last),
-            Which::Check => {}
             Which::Health => {
                 self.health.was_judged = findings.healthy.is_some();
                 self.health.failures = findings.failures;
             }
+            _ if findings.last.is_some() => self.last.clone_from(&findings.last),
+            _ => {}
         }
     }
 
@@ -341,7 +360,8 @@ impl Checker {
         self.due_at = Some(now + pause.max(PAUSE_MIN));
         match (self.which, probed) {
             (_, Probed::NotMade(_)) => Finding::Same,
-            (Which::Check, _) => {
+            (Which::Health, _) => self.on_health(now, probed),
+            _ => {
                 let found = status(&self.probe, Some(probed));
                 if self.last.as_ref() == Some(&found) {
                     return Finding::Same;
@@ -349,7 +369,6 @@ impl Checker {
                 self.last = Some(found);
                 Finding::Status(found, said(probed))
             }
-            (Which::Health, _) => self.on_health(now, probed),
         }
     }
 
@@ -441,7 +460,7 @@ fn status(probe: &Probe, probed: Option<&Probed>) -> mesos::CheckStatusInfo {
             }),
             ..Default::default()
         },
-        Probe::Tcp { .. } => mesos::CheckStatusInfo {
+        Probe::Tcp { .. } | Probe::Request(_) => mesos::CheckStatusInfo {
             r#type: Some(check_info::Type::Tcp.into()),
             tcp: Some(check_status_info::Tcp {
                 succeeded: match probed {

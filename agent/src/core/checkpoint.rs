@@ -40,6 +40,8 @@ pub(super) struct Saved {
     pub(super) container: ContainerId,
     pub(super) progress: allot::TaskProgress,
     pub(super) host: Host,
+    /// Of a task with a lifecycle: its index in its group.
+    pub(super) position: Option<u32>,
 }
 
 /// An executor as it was when the agent ended.
@@ -113,6 +115,7 @@ impl Checkpoint {
                     agent,
                     framework: key.0.clone(),
                     host: host(&task.task, task.group, task.parent_container_id.as_deref())?,
+                    position: task.position,
                     info: task.task,
                     container,
                     progress,
@@ -236,7 +239,8 @@ impl Checkpoint {
 
     /// The containers that may be there.
     pub fn containers(&self) -> Vec<Earlier> {
-        let live = self.tasks.iter().filter(|(_, saved)| saved.is_live());
+        let live = self.tasks.iter();
+        let live = live.filter(|(_, saved)| saved.is_live() && !saved.is_idle());
         let tasks = live.filter_map(|((framework, task), saved)| {
             let owner = match &saved.host {
                 Host::Alone => Owner::Task(task.clone()),
@@ -254,8 +258,9 @@ impl Checkpoint {
                 owner,
                 container: saved.container.clone(),
             };
+            let latest = ContainerId::parse(saved.progress.container_id());
             Some(Earlier {
-                container: saved.container.clone(),
+                container: latest.unwrap_or_else(|| saved.container.clone()),
                 sandbox: sandbox.folder(&saved.agent),
                 run: sandbox.run().cloned(),
                 nested: None,
@@ -286,6 +291,16 @@ impl Checkpoint {
             disk_limit_bytes: None,
         });
         tasks.chain(executors).chain(nested).collect()
+    }
+
+    /// The runs of default executors whose networks must stay, even without a container.
+    pub fn held_networks(&self) -> BTreeSet<ContainerId> {
+        let live = self.tasks.values().filter(|saved| saved.is_live());
+        live.filter_map(|saved| match (&saved.host, saved.position) {
+            (Host::Group { parent, .. }, Some(_)) => Some(parent.clone()),
+            _ => None,
+        })
+        .collect()
     }
 
     pub(super) fn boot_id(&self) -> &str {
@@ -379,6 +394,14 @@ fn executor_key(
 }
 
 impl Saved {
+    /// It has a lifecycle, and no container at the moment.
+    fn is_idle(&self) -> bool {
+        use allot::lifecycle_status::Phase;
+        let status = self.progress.lifecycle.as_ref();
+        self.position.is_some()
+            && status.is_none_or(|own| matches!(own.phase(), Phase::Waiting | Phase::Backoff))
+    }
+
     fn is_live(&self) -> bool {
         self.progress.phase() != allot::task_progress::Phase::Ended
     }

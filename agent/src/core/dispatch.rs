@@ -28,6 +28,10 @@ impl Core {
             Input::Preparing { container, message } => {
                 self.on_preparing(now, &container, message, &mut step);
             }
+            Input::ImageResolved {
+                container,
+                image_id,
+            } => self.on_image_resolved(&container, image_id),
             Input::Ended {
                 container,
                 outcome,
@@ -48,6 +52,9 @@ impl Core {
                 which,
                 probed,
             } => self.on_probed(now, &container, which, &probed, &mut step),
+            Input::FilesReplaced { run, answer } => {
+                self.on_files_replaced(&run, &answer, &mut step)
+            }
             Input::UsageSampled { readings } => self.on_usage_sampled(now, readings, &mut step),
             Input::CpuSampled { at, samples } => self.on_cpu_sampled(now, at, samples, &mut step),
             Input::SandboxFound {

@@ -314,14 +314,15 @@ impl Core {
             &self.settings,
             task.agent(),
             &known.info,
-            (framework, id, task.container()),
+            (framework, id, task.sandbox_container()),
             task.info(),
             (&room, run.as_ref()),
         );
-        let launch = planned.map_err(|refusal| NoEntry::Unplannable {
+        let mut launch = planned.map_err(|refusal| NoEntry::Unplannable {
             task: id.clone(),
             why: refusal.message,
         })?;
+        task.adapt(&mut launch);
         if let Some(asked) = &command.user
             && launch.image.is_none()
             && launch.user.as_ref() != Some(asked)
@@ -332,7 +333,9 @@ impl Core {
                 asked: asked.clone(),
             });
         }
-        Ok(self.with_command(launch, command))
+        let mut launch = self.with_command(launch, command);
+        launch.fill_in_address(task.address());
+        Ok(launch)
     }
 
     /// The same container with another program.

@@ -11,13 +11,14 @@ use std::net::IpAddr;
 use allotment_proto::convert::resources_from_wire;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
-use allotment_types::{ExecutorId, Resources, TaskId, Timestamp};
+use allotment_types::{AgentId, ExecutorId, Resources, TaskId, Timestamp};
 
 use super::docker::Options;
 use super::executor::{Executor, ExecutorKey, Kind};
 use super::executors::Launcher;
 use super::launch;
 use super::launch::{GroupRun, Launch, Refusal};
+use super::lifecycle;
 use super::network::Network;
 use super::sandbox::ContainerId;
 use super::task::{Host, Kill, Task, Why};
@@ -36,7 +37,8 @@ impl Core {
         step: &mut Step,
     ) {
         self.name_gpus(tasks.iter_mut().map(|(_, task)| task));
-        match self.plan_group(from, info, &tasks) {
+        let completed = lifecycle::complete_group(&mut tasks).map_err(invalid);
+        match completed.and_then(|()| self.plan_group(from, info, &tasks)) {
             Ok((key, own, run, launches)) => {
                 if let Some(own) = own {
                     let container = run.container.clone();
@@ -49,16 +51,21 @@ impl Core {
                 executor
                     .tasks
                     .extend(tasks.iter().map(|(id, _)| id.clone()));
-                for ((id, task), launch) in tasks.into_iter().zip(launches) {
+                for (((id, task), launch), position) in tasks.into_iter().zip(launches).zip(0..) {
                     let task_key = (from.framework.clone(), id);
                     let (container, resources) =
                         (launch.container.clone(), launch.resources.clone());
                     self.free.subtract(&resources.unshared());
                     self.containers.insert(container.clone(), task_key.clone());
-                    let task =
+                    let mut task =
                         Task::starting(&from.agent, &from.framework, task, container, resources)
                             .in_group(key.1.clone(), group, run.container.clone());
-                    step.then.push(Effect::Start(Box::new(launch)));
+                    task.supervise(now, position);
+                    if !task.has_lifecycle() {
+                        step.then.push(Effect::Start(Box::new(launch)));
+                    } else if launch.network.own.is_none() {
+                        task.set_address(self.settings.ip);
+                    }
                     self.take_on(now, task_key, task, step);
                 }
             }
@@ -78,10 +85,6 @@ impl Core {
         info: &mesos::ExecutorInfo,
         tasks: &[(TaskId, mesos::TaskInfo)],
     ) -> Result<(ExecutorKey, Option<Resources>, GroupRun, Vec<Launch>), Refusal> {
-        let invalid = |message: String| Refusal {
-            reason: Reason::TaskGroupInvalid,
-            ..Refusal::invalid(message)
-        };
         let id =
             ExecutorId::try_from(&info.executor_id).map_err(|error| invalid(error.to_string()))?;
         let key = (from.framework.clone(), id);
@@ -125,36 +128,67 @@ impl Core {
             executor: key.1.clone(),
             container,
         };
-        let volumes = self.volumes_of(&key, info).map_err(invalid)?;
-        let network = shared_network(info, tasks, &run)
+        check_ports(info, tasks)
             .map_err(|what| invalid(format!("executor {} asks for {what}", key.1)))?;
         let mut launches = Vec::with_capacity(tasks.len());
         for (id, task) in tasks {
             let container = ContainerId::from_random(&mut self.random);
-            let mut launch = launch::plan(
-                &self.settings,
-                &from.agent,
-                from.info,
-                (&from.framework, id, &container),
-                task,
-                (&free, Some(&run)),
-            )?;
-            volumes::lend(&mut launch, &volumes, &self.settings.work_dir)
-                .map_err(|what| invalid(format!("task {id} asks for {what}")))?;
-            if let (Some(network), None) = (&network, &launch.network.own) {
-                launch.network = Network {
-                    scope: launch.network.scope,
-                    resolves_names: true,
-                    ..network.clone()
-                };
-            }
-            if launch.network.own.is_none() {
-                launch.set_container_ip(self.settings.ip);
-            }
+            let (owner, executor) = ((&from.agent, from.info), (&key, info, &run));
+            let launch = self.plan_member(owner, executor, (id, &container, task), &free)?;
             free.subtract(&launch.resources.unshared());
             launches.push(launch);
         }
         Ok((key, own, run, launches))
+    }
+
+    /// Plans the container of one task of a group, at its launch and at every restart.
+    fn plan_member(
+        &self,
+        (agent, framework): (&AgentId, &mesos::FrameworkInfo),
+        (key, info, run): (&ExecutorKey, &mesos::ExecutorInfo, &GroupRun),
+        (id, container, task): (&TaskId, &ContainerId, &mesos::TaskInfo),
+        free: &Resources,
+    ) -> Result<Launch, Refusal> {
+        let volumes = self.volumes_of(key, info).map_err(invalid)?;
+        let network = shared_network(info, run)
+            .map_err(|what| invalid(format!("executor {} asks for {what}", key.1)))?;
+        let mut launch = launch::plan(
+            &self.settings,
+            agent,
+            framework,
+            (&key.0, id, container),
+            task,
+            (free, Some(run)),
+        )?;
+        volumes::lend(&mut launch, &volumes, &self.settings.work_dir)
+            .map_err(|what| invalid(format!("task {id} asks for {what}")))?;
+        if let (Some(network), None) = (&network, &launch.network.own) {
+            launch.network.enter(network);
+        }
+        if launch.network.own.is_none() {
+            launch.set_container_ip(self.settings.ip);
+        }
+        Ok(launch)
+    }
+
+    /// Plans a live task of a group again, with the sandbox of `container`.
+    pub(super) fn plan_again(
+        &self,
+        key: &Key,
+        task: &Task,
+        container: &ContainerId,
+    ) -> Result<Launch, Refusal> {
+        let gone = || invalid(format!("the executor of task {} has exited", key.1));
+        let run = task.run().ok_or_else(gone)?;
+        let executor_key = (key.0.clone(), run.executor.clone());
+        let executor = self.executors.get(&executor_key).ok_or_else(gone)?;
+        let framework = self.frameworks.get(&key.0).ok_or_else(gone)?;
+        self.plan_member(
+            (task.agent(), &framework.info),
+            (&executor_key, &executor.info, &run),
+            (&key.1, container, task.info()),
+            &task.room(&self.free),
+        )
     }
 
     /// The persistent volumes of a default executor, that is there or asked for, with their places
@@ -230,9 +264,10 @@ impl Core {
             if let Some(mate) = mates.first() {
                 self.on_group_task_started(now, &mate.clone(), step);
             }
-        } else {
+        } else if self.tasks.get(key).is_none_or(Task::ends_its_group) {
             self.kill_each(now, &mates, Why::Group, step);
         }
+        self.release_network(key, step);
         if let Some(held) = self.executors.get_mut(&executor) {
             held.on_task_over(&key.1);
             if held.tasks.is_empty() {
@@ -269,6 +304,7 @@ impl Launch {
     /// Tells a task of the default executor its address, as Mesos does.
     pub(crate) fn set_container_ip(&mut self, address: Option<IpAddr>) {
         const NAME: &str = "MESOS_CONTAINER_IP";
+        self.fill_in_address(address);
         let is_set = self.environment.iter().any(|(name, _)| name == NAME);
         if let Some(address) = address.filter(|_| self.sandbox.run().is_some() && !is_set) {
             self.environment
@@ -278,15 +314,24 @@ impl Launch {
 }
 
 /// The executor's network, if it has one of its own: tasks that name none are in it together.
-fn shared_network(
-    info: &mesos::ExecutorInfo,
-    tasks: &[(TaskId, mesos::TaskInfo)],
-    run: &GroupRun,
-) -> Result<Option<Network>, String> {
+fn shared_network(info: &mesos::ExecutorInfo, run: &GroupRun) -> Result<Option<Network>, String> {
     let Some(container) = &info.container else {
         return Ok(None);
     };
     let mut network = Network::of(container, &Options::default())?;
+    network.of_executor = Some(run.container.clone());
+    Ok(network.own.is_some().then_some(network))
+}
+
+/// The ports that the executor's network publishes must be its own or its tasks'.
+fn check_ports(
+    info: &mesos::ExecutorInfo,
+    tasks: &[(TaskId, mesos::TaskInfo)],
+) -> Result<(), String> {
+    let Some(container) = &info.container else {
+        return Ok(());
+    };
+    let network = Network::of(container, &Options::default())?;
     let mut held = Resources::EMPTY;
     for resources in tasks
         .iter()
@@ -295,7 +340,12 @@ fn shared_network(
     {
         held.add(&resources_from_wire(resources).map_err(|error| error.to_string())?);
     }
-    network.check_ports(&held.ports())?;
-    network.of_executor = Some(run.container.clone());
-    Ok(network.own.is_some().then_some(network))
+    network.check_ports(&held.ports())
+}
+
+fn invalid(message: String) -> Refusal {
+    Refusal {
+        reason: Reason::TaskGroupInvalid,
+        ..Refusal::invalid(message)
+    }
 }

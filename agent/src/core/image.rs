@@ -60,6 +60,11 @@ pub struct Image {
     pub tmpfs: Vec<Tmpfs>,
     /// Supplementary groups, by names of the image or by numbers.
     pub groups: Vec<String>,
+    /// In a user namespace its root is the host user, whoever its main user is. The tasks of a
+    /// group then see the same owners in their shared volumes.
+    pub maps_root: bool,
+    /// The one of `groups` that owns the shared volumes.
+    pub fs_group: Option<u32>,
     /// Kernel settings.
     pub sysctls: Vec<Sysctl>,
     /// Device files: the path on the host and the path in the container.
@@ -83,13 +88,15 @@ impl Surroundings {
     pub(super) fn of(
         container: Option<&mesos::ContainerInfo>,
         command: &mesos::CommandInfo,
+        default_executor: Option<&mesos::ExecutorInfo>,
     ) -> Result<Self, String> {
         let Some(container) = container else {
             return Ok(Self::default());
         };
         let options = docker::options(container)?;
         let network = Network::of(container, &options)?;
-        let sysctls = options.check_sysctls(network.own.is_some());
+        let is_apart = network.own.is_some() || default_executor.is_some_and(Network::is_shared_by);
+        let sysctls = options.check_sysctls(is_apart);
         sysctls.map_err(|why| format!("a sysctl, but {why}"))?;
         let mut mappings = container.docker.iter().flat_map(|d| &d.port_mappings);
         if network.own.is_none() && mappings.any(|port| port.host_port != port.container_port) {
@@ -133,6 +140,8 @@ impl Surroundings {
                 .map(|(path, options)| Tmpfs { path, options })
                 .collect(),
             groups: options.groups,
+            maps_root: false,
+            fs_group: None,
             sysctls: (options.sysctls.into_iter())
                 .map(|(name, value)| Sysctl { name, value })
                 .collect(),
@@ -151,7 +160,11 @@ type Named<'a> = (&'a str, bool, Option<Vec<u8>>);
 
 fn named(container: &mesos::ContainerInfo) -> Result<Option<Named<'_>>, String> {
     if let Some(docker) = &container.docker {
-        return Ok(Some((&docker.image, docker.force_pull_image(), None)));
+        let login = container.pull_config.as_deref().map(login_in).transpose()?;
+        return Ok(Some((&docker.image, docker.force_pull_image(), login)));
+    }
+    if container.pull_config.is_some() {
+        return Err("a `pull_config` without `docker`; use `mesos.image.docker.config`".to_owned());
     }
     let Some(image) = container.mesos.as_ref().and_then(|m| m.image.as_ref()) else {
         return Ok(None);
@@ -164,24 +177,25 @@ fn named(container: &mesos::ContainerInfo) -> Result<Option<Named<'_>>, String> 
     };
     let login = match &docker.config {
         None => (docker.credential.as_deref()).and_then(|own| config_of(&docker.name, own)),
-        Some(secret) => match &secret.value {
-            Some(value) if value.data.len() > LOGIN_LEN_MAX => {
-                return Err(format!(
-                    "an image with registry credentials of {} bytes; the limit is {LOGIN_LEN_MAX}",
-                    value.data.len()
-                ));
-            }
-            Some(value) => Some(value.data.to_vec()),
-            None => {
-                return Err(
-                    "an image with registry credentials by reference; pass them by value, or \
-                     give the agent a config.json (--docker-config)"
-                        .to_owned(),
-                );
-            }
-        },
+        Some(secret) => Some(login_in(secret)?),
     };
     Ok(Some((&docker.name, !image.cached(), login)))
+}
+
+/// The `config.json` in a secret.
+fn login_in(secret: &mesos::Secret) -> Result<Vec<u8>, String> {
+    match &secret.value {
+        Some(value) if value.data.len() > LOGIN_LEN_MAX => Err(format!(
+            "an image with registry credentials of {} bytes; the limit is {LOGIN_LEN_MAX}",
+            value.data.len()
+        )),
+        Some(value) => Ok(value.data.to_vec()),
+        None => Err(
+            "an image with registry credentials by reference; pass them by value, or give the \
+             agent a config.json (--docker-config)"
+                .to_owned(),
+        ),
+    }
 }
 
 /// A `config.json` with a user name and password for an image's registry, if it has one.

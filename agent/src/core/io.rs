@@ -18,6 +18,7 @@ use super::logs::LogBound;
 use super::nested::{Done, NestedId, NestedOrder, Nesting};
 use super::oversubscription::{CpuSample, Oversubscription};
 use super::sandbox::{ContainerId, SandboxId};
+use super::shared::SharedOrder;
 
 /// What stays the same while an agent runs.
 #[derive(Debug, Clone)]
@@ -114,6 +115,13 @@ pub enum Input {
         /// What is waited for, in words.
         message: String,
     },
+    /// The image of a task with a lifecycle is on this machine.
+    ImageResolved {
+        /// The task's container.
+        container: ContainerId,
+        /// `NAME@sha256:…`.
+        image_id: String,
+    },
     /// Nothing runs in a container any more.
     Ended {
         /// Which.
@@ -157,6 +165,13 @@ pub enum Input {
         which: Which,
         /// What came of it.
         probed: Probed,
+    },
+    /// The files of a shared volume were replaced, or could not be.
+    FilesReplaced {
+        /// The run of the default executor.
+        run: ContainerId,
+        /// For its framework.
+        answer: allot::FilesReplaced,
     },
     /// The edge sampled the containers of [`super::Core::metered_containers`].
     UsageSampled {
@@ -308,7 +323,9 @@ pub fn tells(effect: &Effect) -> bool {
         | Effect::CloseExecutor { .. }
         | Effect::AnswerNested { .. }
         | Effect::RemoveNestedSandbox { .. }
+        | Effect::Shared { .. }
         | Effect::Probe { .. }
+        | Effect::ReleaseNetwork(_)
         | Effect::Warn(_) => false,
         Effect::Connect { .. }
         | Effect::Disconnect { .. }
@@ -353,6 +370,9 @@ pub enum Effect {
     Destroy(ContainerId),
     /// How a container ended is written down: nobody else has to remember it.
     Release(ContainerId),
+    /// No task with a lifecycle is left in this run of the default executor, so its network need
+    /// not outlast its containers.
+    ReleaseNetwork(ContainerId),
     /// An executor's container is to hold this much from now on.
     Resize {
         /// Which.
@@ -407,6 +427,13 @@ pub enum Effect {
         probe: Probe,
         /// For how long.
         timeout: Duration,
+    },
+    /// Change or remove the shared volumes of a default executor.
+    Shared {
+        /// Its run.
+        run: ContainerId,
+        /// What to do.
+        order: SharedOrder,
     },
     /// Delete a sandbox.
     Collect {

@@ -11,11 +11,13 @@ use allotment_types::{AgentId, ExecutorId, Fixed, FrameworkId, Name, Resources, 
 use super::check;
 use super::gpus::CUDA_DEVICES;
 use super::image::{Image, SANDBOX, Surroundings};
+use super::lifecycle::{Attempt, Spec, lifecycle_of};
 use super::logs;
 use super::logs::LogBounds;
 use super::nested::Nesting;
 use super::network::Network;
 use super::oversubscription::requests_revocable_cpus;
+use super::shared::{self, Shared};
 use super::volumes::{Mounted, mounted, put_again};
 use super::{Confinement, ContainerId, Owner, SandboxId, Settings};
 
@@ -76,9 +78,13 @@ pub struct Launch {
     pub image: Option<Box<Image>>,
     /// The network that it is in.
     pub network: Network,
+    /// The volumes of its default executor, if that has `shared_volumes`.
+    pub shared: Option<Box<Shared>>,
     /// Set for a further program in a container that runs: then `container` alone is its own, and
     /// all else is that of the topmost container above it.
     pub nested: Option<Nesting>,
+    /// Set for a task with a lifecycle.
+    pub attempt: Option<Attempt>,
 }
 
 /// Why a task is not taken on.
@@ -121,6 +127,14 @@ pub(super) fn plan(
 ) -> Result<Launch, Refusal> {
     let invalid = |what: String| Refusal::invalid(format!("task {id} {what}"));
     check::checks(info).map_err(|what| invalid(format!("asks for {what}")))?;
+    match (lifecycle_of(info), run) {
+        (None, _) => {}
+        (Some(lifecycle), Some(_)) => drop(Spec::of(lifecycle).map_err(invalid)?),
+        (Some(_), None) => {
+            let why = "has a lifecycle outside a group; use LAUNCH_GROUP with the default executor";
+            return Err(invalid(why.to_owned()));
+        }
+    }
     let grace = info.kill_policy.as_ref();
     let grace = grace.and_then(|policy| policy.grace_period.as_ref());
     refuse_negative("kill_policy.grace_period", grace).map_err(invalid)?;
@@ -304,7 +318,8 @@ fn lay_out(
              elsewhere in `container.volumes`"
         ))
     })?;
-    let surroundings = Surroundings::of(info.container.as_deref(), command);
+    let default_executor = info.executor.as_deref().filter(|_| sandbox.run().is_some());
+    let surroundings = Surroundings::of(info.container.as_deref(), command, default_executor);
     let Surroundings {
         image,
         mut network,
@@ -376,8 +391,9 @@ fn lay_out(
             output_file: uri.output_file.clone(),
         })
         .collect();
-    Ok(Launch {
+    let mut launch = Launch {
         container: sandbox.container.clone(),
+        attempt: lifecycle_of(info).map(|own| Attempt::first(own, &sandbox.container)),
         sandbox,
         agent: agent.clone(),
         program,
@@ -393,8 +409,12 @@ fn lay_out(
         image,
         network,
         resources,
+        shared: None,
         nested: None,
-    })
+    };
+    shared::join(&mut launch, default_executor, &settings.work_dir)
+        .map_err(|what| invalid(format!(" asks for {what}")))?;
+    Ok(launch)
 }
 
 /// As Mesos writes durations (stout): a number and the largest unit that leaves it whole.

@@ -5,6 +5,7 @@
 //! - [`task`]: one task and its stream of status updates; `tasks`: what the agent does about them.
 //! - `executor`: the life of one executor; `executors`: what is said to and by custom ones;
 //!   `groups`: the default executor, which the agent plays itself.
+//! - `lifecycle`: start order, restarts, probes and hooks in those groups.
 //! - [`check`]: whether it does what it should.
 //! - [`confinement`]: what a task asks of its container beyond a command. [`image`], [`network`]: its
 //!   files and addresses; [`docker`]: Docker's words for all of that.
@@ -21,6 +22,7 @@
 //! - `oversubscription`: unused CPU offered as revocable, and evictions.
 //! - [`checkpoint`]: what an earlier run wrote down; [`recover`]: going on from there.
 //! - [`volumes`]: reservations and volumes, made at run time.
+//! - [`shared`]: the volumes that the tasks of a group share.
 //! - [`random`]: the seeded generator behind ids and jitter.
 //! - `register`: what the agent says of itself when it comes to a master, and what that answers.
 //!
@@ -45,6 +47,7 @@ mod history;
 pub mod image;
 pub mod io;
 pub mod launch;
+mod lifecycle;
 mod listing;
 pub mod logs;
 pub mod master_session;
@@ -56,6 +59,7 @@ pub mod random;
 pub mod recover;
 mod register;
 pub mod sandbox;
+pub mod shared;
 mod standalone;
 mod startup;
 pub mod task;
@@ -82,6 +86,7 @@ pub use io::{
     outlasts_power, tells,
 };
 pub use launch::Launch;
+pub use lifecycle::{Attempt, Exchange, Request};
 pub use listing::{
     ContainerPart, ListedContainer, ListedExecutor, ListedFramework, ListedTask, Listing, Run,
     Stage,
@@ -126,6 +131,8 @@ pub struct Core {
     /// Streams that custom executors have open.
     executor_streams: BTreeMap<u64, ExecutorKey>,
     executor_deadlines: BTreeSet<(Timestamp, ExecutorKey)>,
+    /// Groups with lifecycles in which a task has changed during this step.
+    changed_groups: BTreeSet<lifecycle::GroupKey>,
     nested: nested::Books,
     metering: Metering,
     free: Resources,
@@ -196,6 +203,7 @@ impl Core {
             executor_containers: BTreeMap::new(),
             executor_streams: BTreeMap::new(),
             executor_deadlines: BTreeSet::new(),
+            changed_groups: BTreeSet::new(),
             nested: nested::Books::default(),
             metering: Metering::new(process),
             collect_at: BTreeMap::new(),
@@ -312,6 +320,7 @@ impl Core {
         {
             self.settle_executor(now, &key, step);
         }
+        self.advance_groups(now, step);
         self.collect_garbage(now, step);
         self.consider_departure(now, step);
         let empty =

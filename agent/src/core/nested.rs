@@ -396,7 +396,7 @@ impl Core {
         let sandbox = launch.sandbox.folder(&launch.agent);
         let nesting = Nesting { parent, path };
         let entry = Entry {
-            root: launch.sandbox.container.clone(),
+            root: launch.top_container().clone(),
             sandbox: sandbox.clone(),
             nesting: nesting.clone(),
             state: NestedState::Starting,

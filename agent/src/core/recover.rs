@@ -112,7 +112,13 @@ impl Core {
             let resources = saved.resources();
             let resources = resources.naming_volumes_of(&core.settings.resources);
             core.free.subtract(&resources.unshared());
-            core.take_up(key, Task::recovered(saved, resources, rebooted), &mut step);
+            let supervised = saved.position.map(|at| (at, saved.progress.clone()));
+            let mut task = Task::recovered(saved, resources, rebooted);
+            if let Some((position, progress)) = supervised {
+                let is_lost = rebooted || !core.settings.tasks_outlive_agent;
+                task.recover_lifecycle((position, &progress), is_lost);
+            }
+            core.take_up(key, task, &mut step);
         }
         core.take_up_nested(nested, &mut step);
         if !core.settings.tasks_outlive_agent {
@@ -124,6 +130,7 @@ impl Core {
         let cause = "the agent restarted with fewer cpus or without --oversubscribe";
         core.evict_unless_within(now, allowed, cause, &mut step);
         core.settle_all(now, &mut step);
+        core.advance_groups(now, &mut step);
         Ok((core, step))
     }
 

@@ -7,11 +7,13 @@
 //! - `durable`: what it must not forget over a restart of the agent.
 //! - `hosted`: tasks in groups, and tasks that a custom executor runs.
 //! - `listed`: what the operator APIs show of it.
+//! - `supervised`: restarts, probes and hooks of a task with a lifecycle.
 //! - `updates`: that stream. `verdict`: what the end of its container means.
 
 mod durable;
 mod hosted;
 mod listed;
+mod supervised;
 mod updates;
 mod verdict;
 
@@ -57,6 +59,7 @@ pub struct Task {
     delayed: Option<Box<(Timestamp, TaskStatus)>>,
     /// Its framework is gone: nobody wants to hear of it any more.
     forgotten: bool,
+    lifecycle: Option<Box<supervised::Supervised>>,
     checks: Vec<Checker>,
     /// What its health check found last.
     healthy: Option<bool>,
@@ -118,6 +121,10 @@ pub(super) enum Why {
     ExecutorShutdown,
     /// Its revocable cpus were taken back.
     Evicted,
+    /// A probe or hook of its lifecycle failed. It may be restarted.
+    ProbeFailed,
+    /// No MAIN task of its group is left.
+    MainTasksEnded,
 }
 
 /// An order to kill.
@@ -151,6 +158,7 @@ impl Task {
             framework: framework.clone(),
             // A task whose checks make no sense was refused, and is not checked.
             checks: check::checks(&info).unwrap_or_default(),
+            lifecycle: None,
             healthy: None,
             info,
             container,
@@ -203,7 +211,7 @@ impl Task {
     /// Its progress says no more than that it was taken on, which its checkpoint says already.
     pub(super) fn is_untouched(&self) -> bool {
         let begun = match (&self.phase, &self.host) {
-            (Phase::Starting { killed: None }, _) => false,
+            (Phase::Starting { killed: None }, _) => self.was_attempted() || self.has_reported(),
             (Phase::Hosted, Host::Executor(hosted)) => hosted.sent || hosted.kill.is_some(),
             _ => true,
         };
@@ -230,6 +238,7 @@ impl Task {
     /// It was never begun and may be, elsewhere than in its first container.
     pub(super) const fn may_relaunch(&self) -> bool {
         matches!(self.phase, Phase::Starting { killed: None })
+            && !self.has_lifecycle()
             && !self.forgotten
             && !self.of_earlier_boot
             && self.n_relaunches < RELAUNCHES_MAX
@@ -248,11 +257,13 @@ impl Task {
         let container = || self.container.clone();
         match self.phase {
             Phase::Hosted => {}
+            _ if self.is_idle() => {}
             _ if self.forgotten => effects.push(Effect::Destroy(container())),
             Phase::Starting { killed: Some(_) }
             | Phase::Killing {
                 destroy_at: None, ..
             } => effects.push(Effect::Destroy(container())),
+            Phase::Killing { .. } if self.owes_signal() => {}
             Phase::Killing { .. } => effects.push(Effect::Terminate(container())),
             Phase::Starting { killed: None } | Phase::Running { .. } | Phase::Ended => {}
         }
@@ -366,6 +377,9 @@ impl Task {
         random: &mut Random,
         effects: &mut Vec<Effect>,
     ) {
+        if self.has_lifecycle() {
+            return self.kill_supervised(now, order, effects);
+        }
         match &mut self.phase {
             Phase::Starting { killed } => {
                 if killed.is_none() {
@@ -413,7 +427,14 @@ impl Task {
                     why: Why::AgentStops,
                 };
             }
-            Phase::Killing { destroy_at, .. } => *destroy_at = None,
+            Phase::Killing {
+                destroy_at, why, ..
+            } => {
+                *destroy_at = None;
+                if *why == Why::ProbeFailed {
+                    *why = Why::AgentStops;
+                }
+            }
             // It ends with its executor.
             Phase::Hosted | Phase::Ended => return,
         }
@@ -444,6 +465,7 @@ impl Task {
             for checker in &mut self.checks {
                 checker.resume(now);
             }
+            self.resume_probing(now);
             // The earlier run was holding it back.
             if matches!(self.host, Host::Alone) && self.state != TaskState::TaskRunning {
                 self.announce(now, random);
@@ -464,6 +486,7 @@ impl Task {
             pid,
             complete_by: limit.map(|limit| now + limit),
         };
+        self.begin_run(now);
         if matches!(self.host, Host::Alone) {
             self.announce(now, random);
         }
@@ -472,6 +495,9 @@ impl Task {
     /// Something that it needs is on its way. Says so as soon as the framework has heard the last
     /// news.
     pub(super) fn on_preparing(&mut self, now: Timestamp, message: String, random: &mut Random) {
+        if self.has_lifecycle() {
+            return self.note_waiting(message);
+        }
         let waits = matches!(self.phase, Phase::Starting { killed: None });
         if !waits || !self.pending.is_empty() {
             return;
@@ -490,6 +516,9 @@ impl Task {
         order: &Kill,
         (random, effects): (&mut Random, &mut Vec<Effect>),
     ) {
+        if !matches!(which, Which::Check | Which::Health) {
+            return self.on_lifecycle_probed(now, (which, probed), order.grace, effects);
+        }
         let running = self.is_running();
         let checker = self.checks.iter_mut().find(|c| c.which == which);
         let Some(checker) = checker.filter(|_| running) else {
@@ -546,7 +575,8 @@ impl Task {
         } else {
             outcome
         };
-        let verdict = Verdict::of("Command", why, &outcome, gone);
+        let mut verdict = Verdict::of("Command", why, &outcome, gone);
+        self.end_lifecycle(&mut verdict);
         let mut status = self.status(now, verdict.state, random);
         verdict.explain(&mut status);
         if let Outcome::Exited { exit, .. } = outcome {
@@ -587,6 +617,7 @@ impl Task {
             };
             self.kill(now, &order, random, effects);
         }
+        self.supervise_on_time(now, effects);
         if let Phase::Killing { destroy_at, .. } = &mut self.phase
             && destroy_at.is_some_and(|at| at <= now)
         {
@@ -629,6 +660,7 @@ impl Task {
         let checks = self.checks.iter().filter(|_| self.is_running());
         let checks = checks.filter_map(Checker::next_deadline);
         let others = retry.into_iter().chain(self.delayed_until());
+        let others = others.chain(self.next_lifecycle_deadline());
         phase.into_iter().chain(others).chain(checks).min()
     }
 }

@@ -266,6 +266,9 @@ impl Core {
         if self.on_nested_ended(&container, &outcome, step) {
             return;
         }
+        if self.restart_later(now, &container, &outcome, step) {
+            return;
+        }
         if outcome == Outcome::NeverBegun && self.relaunch(now, &container, step) {
             return;
         }
@@ -370,6 +373,7 @@ impl Core {
         let Some(task) = self.tasks.get_mut(key) else {
             return;
         };
+        self.changed_groups.extend(task.supervised_group());
         let online = online.filter(|_| !task.is_standalone());
         if let Some(at) = task.noted_deadline.take() {
             self.deadlines.remove(&(at, key.clone()));

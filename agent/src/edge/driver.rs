@@ -25,6 +25,7 @@ use super::master::relay::Relay;
 use super::nested::NestedService;
 use super::probe;
 use super::probe::Probing;
+use super::probe_request::Target;
 use super::query::{Query, Watcher};
 use super::store;
 use crate::clock;
@@ -78,6 +79,8 @@ impl Driver {
         mut queue: mpsc::Receiver<Input>,
         mut queries: mpsc::Receiver<Query>,
     ) -> Result<Option<RunError>, String> {
+        let sharing = self.core.runs_with_shared_volumes();
+        self.provisioner.remove_volumes_except(&sharing);
         for effect in recovered {
             self.perform(effect).await;
         }
@@ -225,6 +228,7 @@ impl Driver {
             Effect::Terminate(id) => self.containerizer.order(Order::Terminate(id)).await,
             Effect::Destroy(id) => self.containerizer.order(Order::Destroy(id)).await,
             Effect::Release(id) => self.containerizer.order(Order::Release(id)).await,
+            Effect::ReleaseNetwork(run) => self.provisioner.release_network(&run),
             Effect::Resize {
                 container,
                 resources,
@@ -262,6 +266,15 @@ impl Driver {
                         Box::new(self.core.entrance_of(&container, *command)),
                         self.containerizer.sessions(),
                     ),
+                    Probe::Request(request) => {
+                        let (init, address) = self.core.probe_target(&container);
+                        let target = Target {
+                            reached: self.containerizer.address(&container, request.port),
+                            init,
+                            address,
+                        };
+                        Probing::Request(request, target)
+                    }
                     Probe::Http { port, .. } | Probe::Tcp { port, .. } => {
                         Probing::Network(probe, self.containerizer.address(&container, port))
                     }
@@ -276,6 +289,9 @@ impl Driver {
                         })
                         .await;
                 });
+            }
+            Effect::Shared { run, order } => {
+                self.provisioner.change_volumes(run, order, &self.inputs);
             }
             Effect::Collect { agent, sandbox } => {
                 let _ = self.garbage.send(sandbox.folder(&agent));

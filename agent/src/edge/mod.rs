@@ -37,6 +37,7 @@ mod mesos;
 mod nested;
 mod platform;
 mod probe;
+mod probe_request;
 mod query;
 mod sampler;
 mod store;
@@ -219,11 +220,14 @@ pub async fn start(mut config: Config) -> Result<Running, StartError> {
     } else {
         Vec::new()
     };
+    let mut held_networks = earlier.held_networks();
+    held_networks.retain(|_| config.tasks_outlive_agent);
     let fetcher = Fetcher::new(config.fetcher.clone(), &work_dir).map_err(unusable)?;
     let ip = address::of_host(&advertised(&config, address), address.ip()).await;
     let provisioner = {
         let live = earlier_containers.iter();
-        let live = live.map(|c| c.container.as_str().to_owned()).collect();
+        let live = live.map(|c| &c.container).chain(&held_networks);
+        let live = live.map(|id| id.as_str().to_owned()).collect();
         let (folder, settings, web) =
             (work_dir.clone(), config.provisioning.clone(), fetcher.web());
         let unpacker = config.launcher.unpacker();
@@ -249,6 +253,7 @@ pub async fn start(mut config: Config) -> Result<Running, StartError> {
         provisioner: provisioner.clone(),
         tasks_outlive_agent: config.tasks_outlive_agent,
     };
+    provisioner.shared_networks().recover_held(&held_networks);
     provisioner.tidy().await;
     let containerizer =
         Containerizer::start(container_settings, earlier_containers, inputs.clone()).await?;

@@ -13,14 +13,18 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::probe_request::{self, Target};
 use crate::containerizer::supervisor::exec::{
     Heard, SessionOutput, Sessions, Stdio, code_or_signal,
 };
 use crate::containerizer::supervisor::handle::Reached;
-use crate::core::{Launch, NoEntry, Probe, Probed};
+use crate::core::{Launch, NoEntry, Probe, Probed, Request};
 
 /// How much of what a command writes is kept, in bytes: its end, which tells most.
 const OUTPUT_MAX: usize = 1024;
+
+pub(super) const UNREACHABLE: &str =
+    "the agent cannot reach the task on that port; publish the port, or use a command check";
 
 /// A probe with what it takes to make it.
 #[derive(Debug)]
@@ -29,6 +33,8 @@ pub(super) enum Probing {
     Command(Box<Result<Launch, NoEntry>>, Sessions),
     /// Over the network: all others. `None`: the container has none.
     Network(Probe, Option<Reached>),
+    /// The network action of a lifecycle.
+    Request(Box<Request>, Target),
 }
 
 /// Tries it, for at most `timeout`.
@@ -39,21 +45,23 @@ pub(super) async fn make(probing: Probing, timeout: Duration) -> Probed {
             // It has just ended.
             Err(error) => Probed::NotMade(error.to_string()),
         },
-        Probing::Network(_, None) => Probed::Failed(
-            "the agent cannot reach the task on that port; publish the port, or use a command \
-             check"
-                .to_owned(),
-        ),
-        Probing::Network(probe, Some(at)) => tokio::time::timeout(timeout, network(probe, at))
-            .await
-            .unwrap_or_else(|_| Probed::Failed(format!("no response within {timeout:?}"))),
+        Probing::Network(_, None) => Probed::Failed(UNREACHABLE.to_owned()),
+        Probing::Network(probe, Some(at)) => within(timeout, network(probe, at)).await,
+        Probing::Request(request, target) => {
+            within(timeout, probe_request::send(*request, target)).await
+        }
     }
+}
+
+async fn within(timeout: Duration, probe: impl Future<Output = Probed>) -> Probed {
+    let probed = tokio::time::timeout(timeout, probe).await;
+    probed.unwrap_or_else(|_| Probed::Failed(format!("no response within {timeout:?}")))
 }
 
 async fn network(probe: Probe, at: Reached) -> Probed {
     match probe {
-        Probe::Command(_) => {
-            Probed::NotMade("a command check cannot run as a network probe".to_owned())
+        Probe::Command(_) | Probe::Request(_) => {
+            Probed::NotMade("only HTTP and TCP checks can run as a network probe".to_owned())
         }
         Probe::Tcp { ipv6, port } => match connect(at, ipv6, port).await {
             Ok(_) => Probed::Connected,
@@ -142,7 +150,7 @@ impl Tail {
     }
 }
 
-async fn connect(at: Reached, ipv6: bool, port: u16) -> Result<TcpStream, Probed> {
+pub(super) async fn connect(at: Reached, ipv6: bool, port: u16) -> Result<TcpStream, Probed> {
     let here = if ipv6 {
         IpAddr::V6(Ipv6Addr::LOCALHOST)
     } else {
@@ -154,14 +162,18 @@ async fn connect(at: Reached, ipv6: bool, port: u16) -> Result<TcpStream, Probed
         Reached::By(published) => (published.host_ip.unwrap_or(here), published.host_port),
     };
     let connected = TcpStream::connect(SocketAddr::new(ip, port)).await;
-    connected.map_err(|error| match error.kind() {
+    connected.map_err(connect_failed)
+}
+
+pub(super) fn connect_failed(error: std::io::Error) -> Probed {
+    match error.kind() {
         std::io::ErrorKind::ConnectionRefused => Probed::Refused,
         _ => Probed::Failed(error.to_string()),
-    })
+    }
 }
 
 /// Begins TLS with whoever listens.
-async fn handshake(
+pub(super) async fn handshake(
     stream: TcpStream,
 ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -512,12 +512,14 @@ impl Observer {
                 | Effect::Terminate(_)
                 | Effect::Destroy(_)
                 | Effect::Release(_)
+                | Effect::ReleaseNetwork(_)
                 | Effect::Resize { .. }
                 | Effect::AnswerExecutor { .. }
                 | Effect::ToExecutor { .. }
                 | Effect::CloseExecutor { .. }
                 | Effect::AnswerNested { .. }
                 | Effect::RemoveNestedSandbox { .. }
+                | Effect::Shared { .. }
                 | Effect::Probe { .. }
                 | Effect::Collect { .. }
                 | Effect::MakeVolume { .. }

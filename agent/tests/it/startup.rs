@@ -51,12 +51,11 @@ async fn run(c: &mut Cluster, task: TaskInfo) -> (Option<i32>, Vec<String>) {
 async fn every_step_is_performed_also_by_an_init_that_is_reused() {
     for mode in modes() {
         let mut c = Cluster::start(mode).await;
-        assert!(
-            c.registered
-                .agent
-                .features()
-                .eq([Feature::Startup, Feature::ResizeVolume])
-        );
+        assert!(c.registered.agent.features().eq([
+            Feature::Startup,
+            Feature::ResizeVolume,
+            Feature::Groups
+        ]));
         let home = tempfile::tempdir().unwrap();
         let at = |name: &str| home.path().join(name);
         script(

@@ -7,9 +7,10 @@
 //! - `process`: one launcher process; `outgoing`: bytes on their way to it, with descriptors.
 //! - `exec`: streams of further programs in containers; `sessions`: who hears of them. `attach`: the
 //!   terminal that a task was started with; `terminal`: our side of one.
-//! - `nested`: sandboxes of nested containers.
+//! - `nested`: sandboxes of nested containers. `attempts`: containers of a task that restarts.
 //! - `shared_networks`: one network for a group of tasks. `volume_plugins`: external volumes;
 //!   `plugin_discovery`: where their plugins are.
+//! - `group_volumes`: the volumes that the tasks of a group share.
 //! - `provision`: images and networks. `rootless`: what of them the agent can have without root.
 //! - `image_root`: the directories and user of a container with an image; `etc_files`: its `hosts`
 //!   and `resolv.conf`; `sandbox_login`: registry credentials among its fetched files.
@@ -20,12 +21,14 @@
 //! - `sandbox`: made before a container starts, looked at after it ended. `disk`: measured.
 
 mod attach;
+mod attempts;
 mod cdi;
 mod containers;
 mod devices;
 mod disk;
 mod etc_files;
 pub(crate) mod exec;
+mod group_volumes;
 pub(crate) mod handle;
 mod id_ranges;
 mod image_root;
@@ -44,7 +47,7 @@ mod rootless;
 pub(crate) mod sandbox;
 mod sandbox_login;
 mod sessions;
-mod shared_networks;
+pub(crate) mod shared_networks;
 mod staging;
 mod terminal;
 mod user;

@@ -53,6 +53,8 @@ impl Supervisor {
             news::Kind::Ready(_) => {}
             news::Kind::Started(news) => {
                 if let Some(container) = live.running(news.id) {
+                    let shared = self.settings.provisioner.shared_networks();
+                    shared.find_namespace(container.id.as_str(), news.pid);
                     let provided = container.provided.as_ref();
                     started.push(Input::Started {
                         container: container.id.clone(),

@@ -247,12 +247,13 @@ impl Supervisor {
         }
         container.provided = provided;
         let order = if beside.is_some() {
-            let around = live.get(&launch.sandbox.container);
+            let around = live.get(launch.top_container());
             let provided = around.and_then(|(_, container)| container.provided.as_ref());
             self.inside(number, &launch, (&user, &sandbox), provided)
         } else {
             let provided = container.provided.as_ref();
-            self.to_wire(number, &launch, (&user, &sandbox), provided)
+            super::attempts::check_non_root(&launch, &user)
+                .and_then(|()| self.to_wire(number, &launch, (&user, &sandbox), provided))
         };
         let mut order = match order {
             Ok(order) => order,
@@ -278,11 +279,20 @@ impl Supervisor {
         if let Some(root) = &mut order.root {
             root.hooks = granted.hooks;
         }
-        if let Some(provided) = &mut container.provided
-            && let Some(namespace) = provided.namespace.take()
-        {
-            order.network = true;
-            out.pass([namespace]);
+        if let Some(provided) = &mut container.provided {
+            let mut passed = Vec::from_iter(provided.namespace.take());
+            order.network = !passed.is_empty();
+            let shared = std::mem::take(&mut provided.volumes);
+            passed.extend(
+                shared
+                    .trees
+                    .into_iter()
+                    .chain(shared.ipc.into_iter().flatten()),
+            );
+            order.n_shared = passed.len() as u64 - u64::from(order.network);
+            if !passed.is_empty() {
+                out.pass(passed);
+            }
         }
         if let Some(folder) = folder {
             out.pass([folder]);
@@ -379,6 +389,7 @@ impl Supervisor {
                 .zip(launch.image.as_ref())
                 .map(|(image, asked)| Box::new(image.to_wire(&launch.container, asked))),
             network: false,
+            n_shared: 0,
             hostname: provided.and_then(|provided| provided.hostname.clone()),
             working_dir: image.map(|image| image.record.working_dir.clone()),
             stop_signal: image.map_or(0, |image| {
@@ -476,7 +487,7 @@ impl Supervisor {
             let why = "the task has not started yet or has exited".to_owned();
             return say_of(&events, SessionEvent::Refused(why));
         };
-        let around = live.get(&launch.sandbox.container);
+        let around = live.get(launch.top_container());
         let provided = around.and_then(|(_, container)| container.provided.as_ref());
         let order = self.inside(number, &launch, (&user, &sandbox), provided);
         drop(live);

@@ -6,6 +6,7 @@
 //! roots/CONTAINER/etc/    files that it finds in `/etc`
 //! roots/CONTAINER/record  what the next run of the agent has to know of it
 //! external/CONTAINER      its external volumes
+//! groups/RUN              the shared volumes of a default executor
 //! network/                addresses and ports
 //! ```
 //!
@@ -31,6 +32,7 @@ use tokio::sync::{OnceCell, mpsc};
 use tokio::task::{JoinSet, spawn_blocking};
 
 use super::etc_files::{self, Files};
+use super::group_volumes::{Group, GroupVolumes, Opened};
 use super::id_ranges::IdRanges;
 use super::image_root::{self, Provisioned};
 use super::launch_error::LaunchError;
@@ -40,6 +42,7 @@ use super::shared_networks::SharedNetworks;
 use super::user::User;
 use super::volume_plugins::VolumePlugins;
 use crate::core::image::{Image, ImageName};
+use crate::core::shared::SharedOrder;
 use crate::core::{ContainerId, Input, Launch};
 use crate::provisioning::ProvisionSettings;
 
@@ -62,6 +65,7 @@ struct Inner {
     id_ranges: IdRanges,
     shared: SharedNetworks,
     plugins: VolumePlugins,
+    volumes: GroupVolumes,
     /// Containers that ended without an agent and still have external volumes.
     left_mounted: Vec<String>,
     /// Those that ran when this agent started.
@@ -84,6 +88,8 @@ pub(crate) struct Provided {
     pub(super) keeps_network: bool,
     /// Its network where the agent is not root; `None`: the machine's.
     pub(super) apart: Option<Apart>,
+    /// Its shared volumes, until the launcher has them.
+    pub(super) volumes: Opened,
 }
 
 impl Provisioner {
@@ -126,6 +132,7 @@ impl Provisioner {
             plugins,
             roots,
             id_ranges: IdRanges::new(work_dir),
+            volumes: GroupVolumes::new(work_dir),
             live,
             cleanups: Mutex::default(),
         })))
@@ -160,6 +167,7 @@ impl Provisioner {
             hostname: None,
             is_alone: false,
             keeps_network: false,
+            volumes: Opened::default(),
             apart,
         })
     }
@@ -180,7 +188,28 @@ impl Provisioner {
             self.0
                 .shared
                 .join(executor.as_str(), launch.container.as_str());
+            // Without root, a network belongs to one container's processes.
+            if launch.attempt.is_some() && !is_rootless() {
+                self.0.shared.hold(executor.as_str());
+            }
         }
+    }
+
+    pub(crate) fn shared_networks(&self) -> &SharedNetworks {
+        &self.0.shared
+    }
+
+    /// Lets the network of a default executor's run end with its last container.
+    pub(crate) fn release_network(&self, run: &ContainerId) {
+        let Some(deserted) = self.0.shared.release(run.as_str()) else {
+            return;
+        };
+        let this = self.clone();
+        self.cleanups().spawn(async move {
+            if let Some(networks) = this.opened_networks() {
+                networks.detach(&deserted).await;
+            }
+        });
     }
 
     /// Gives a container what it asks for; the core hears of `news` what is waited for.
@@ -205,6 +234,20 @@ impl Provisioner {
             }
             None => None,
         };
+        if let (Some((Contents::Stored(pulled), asked)), Some(_)) = (&image, &launch.attempt)
+            && let ImageName::Registry(name) = &asked.name
+        {
+            let resolved = Input::ImageResolved {
+                container: launch.container.clone(),
+                image_id: format!(
+                    "{}/{}@{}",
+                    name.registry(),
+                    name.repository(),
+                    pulled.digest
+                ),
+            };
+            let _ = news.send(resolved).await;
+        }
         let network = &launch.network;
         let shared = self.0.shared.of(container);
         let owner = shared.as_ref().map_or(container, |(name, _)| name);
@@ -298,6 +341,7 @@ impl Provisioner {
             image,
             is_alone: attached.is_some() && address.is_none(),
             keeps_network: false,
+            volumes: Opened::default(),
             apart,
             namespace: attached.map(|attached| attached.namespace),
             address,
@@ -387,6 +431,44 @@ impl Provisioner {
             })
             .await;
         });
+    }
+
+    /// The shared volumes that a container needs.
+    pub(super) fn volumes_of(&self, launch: &Launch) -> Option<Arc<Group>> {
+        let run = launch.sandbox.run().filter(|_| launch.uses_shared())?;
+        Some(self.0.volumes.group(run.as_str()))
+    }
+
+    /// Starts to carry out an order of the core, which gets the answer in `inputs`.
+    pub(crate) fn change_volumes(
+        &self,
+        run: ContainerId,
+        order: SharedOrder,
+        inputs: &mpsc::Sender<Input>,
+    ) {
+        match order {
+            SharedOrder::Replace(new) => {
+                let (replaced, inputs) = (self.0.volumes.replace(&run, *new), inputs.clone());
+                tokio::spawn(async move {
+                    let answer = replaced.await;
+                    let _ = inputs.send(Input::FilesReplaced { run, answer }).await;
+                });
+            }
+            SharedOrder::Remove => self.remove_volumes(run.as_str()),
+        }
+    }
+
+    /// Removes the shared volumes of executors that ended with an earlier agent.
+    pub(crate) fn remove_volumes_except(&self, live: &[ContainerId]) {
+        for run in self.0.volumes.left_behind(live) {
+            self.remove_volumes(&run);
+        }
+    }
+
+    fn remove_volumes(&self, run: &str) {
+        let mut cleanups = self.cleanups();
+        while cleanups.try_join_next().is_some() {}
+        cleanups.spawn_blocking(self.0.volumes.removing(run));
     }
 
     fn cleanups(&self) -> MutexGuard<'_, JoinSet<()>> {

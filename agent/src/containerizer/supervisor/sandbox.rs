@@ -32,6 +32,9 @@ pub(crate) fn make_sandbox(
     let task = work_dir.join(launch.sandbox.runs_below(&launch.agent));
     let sandbox = work_dir.join(launch.sandbox.folder(&launch.agent));
     let make = || -> io::Result<()> {
+        if super::attempts::reuse_sandbox(&sandbox, launch)? {
+            return Ok(());
+        }
         let runs = task.join("runs");
         let is_new = permissions::make_private(&runs)?;
         if let Some((uid, gid, _)) = &user.switch
@@ -67,7 +70,8 @@ pub(crate) fn make_sandbox(
         own(&sandbox, user)?;
         if let Owner::Nested { task, parent, .. } = &launch.sandbox.owner {
             let name = runs.join(parent.as_str()).join(TASKS).join(task.as_str());
-            return link_anew(&format!("../{CONTAINERS}/{}", launch.container), &name);
+            let target = format!("../{CONTAINERS}/{}", launch.sandbox.container);
+            return link_anew(&target, &name);
         }
         name_latest(&runs, launch.container.as_str())
     };

@@ -1,22 +1,35 @@
 //! One network for all tasks of a default executor: made for the first, given back after the last.
+//!
+//! Tasks with a lifecycle also hold it while none of their containers runs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use allotment_network::{Attached, Networks, Request};
 use tokio::sync::OnceCell;
 
+use crate::core::ContainerId;
+
 /// In a container's folder: the name of the network that it shares.
 const RECORD: &str = "shares";
 
 /// Networks that several containers are in, each by the name of their executor's container.
 #[derive(Debug, Default)]
-pub(super) struct SharedNetworks(Mutex<BTreeMap<String, Shared>>);
+pub(crate) struct SharedNetworks(Mutex<BTreeMap<String, Shared>>);
 
 #[derive(Debug, Default)]
 struct Shared {
     members: BTreeSet<String>,
+    /// It stays without members.
+    is_held: bool,
+    /// An earlier agent may have attached it.
+    is_recovered: bool,
+    /// The namespace of a member that has outlived that agent.
+    found: Option<OwnedFd>,
     attached: Arc<OnceCell<Attached>>,
 }
 
@@ -29,7 +42,52 @@ impl SharedNetworks {
                 all.join(&name, container);
             }
         }
+        all.lock()
+            .values_mut()
+            .for_each(|own| own.is_recovered = true);
         all
+    }
+
+    /// Holds the networks of these runs of default executors, as the earlier agent did.
+    pub(crate) fn recover_held(&self, runs: &BTreeSet<ContainerId>) {
+        let mut all = self.lock();
+        for run in runs {
+            let shared = all.entry(run.as_str().to_owned()).or_default();
+            (shared.is_held, shared.is_recovered) = (true, true);
+        }
+    }
+
+    /// Keeps a network until [`Self::release`], even without members.
+    pub(super) fn hold(&self, name: &str) {
+        self.lock().entry(name.to_owned()).or_default().is_held = true;
+    }
+
+    /// Returns the network's name if nobody is left in it.
+    pub(super) fn release(&self, name: &str) -> Option<String> {
+        let mut all = self.lock();
+        let shared = all.get_mut(name)?;
+        shared.is_held = false;
+        if !shared.members.is_empty() {
+            return None;
+        }
+        all.remove_entry(name).map(|(name, _)| name)
+    }
+
+    /// Keeps the namespace of a recovered member, whose first process is `init`, for later members.
+    pub(super) fn find_namespace(&self, container: &str, init: i32) {
+        let mut all = self.lock();
+        let is_wanted = |own: &&mut Shared| {
+            own.is_recovered && own.found.is_none() && own.members.contains(container)
+        };
+        let Some(shared) = all.values_mut().find(is_wanted) else {
+            return;
+        };
+        let inode = |file: &File| file.metadata().map(|found| found.ino()).ok();
+        let of_host = File::open("/proc/self/ns/net").ok();
+        // The process may have exited just now, and its number may be another's.
+        let namespace = File::open(format!("/proc/{init}/ns/net")).ok();
+        let namespace = namespace.filter(|own| inode(own) != of_host.as_ref().and_then(inode));
+        shared.found = namespace.map(OwnedFd::from);
     }
 
     pub(super) fn names(&self) -> Vec<String> {
@@ -69,7 +127,19 @@ impl SharedNetworks {
         let failed = |error| format!("cannot enter the network of its group: {error}");
         std::fs::create_dir_all(folder).map_err(failed)?;
         std::fs::write(folder.join(RECORD), &request.container).map_err(failed)?;
-        let attached = cell.get_or_try_init(|| networks.attach(request)).await?;
+        let attach = async || {
+            let earlier = self.lock().get(&request.container).and_then(|shared| {
+                let found = || shared.found.as_ref().map(OwnedFd::try_clone).transpose();
+                shared.is_recovered.then(found)
+            });
+            if let Some(found) = earlier
+                && let Some(attached) = networks.reattach(&request, found.map_err(failed)?).await?
+            {
+                return Ok(attached);
+            }
+            networks.attach(request).await
+        };
+        let attached = cell.get_or_try_init(attach).await?;
         Ok(Attached {
             namespace: attached.namespace.try_clone().map_err(failed)?,
             addresses: attached.addresses.clone(),
@@ -83,10 +153,11 @@ impl SharedNetworks {
         let mut deserted = None;
         self.lock().retain(|name, shared| {
             shared.members.remove(container);
-            if shared.members.is_empty() {
+            let stays = shared.is_held || !shared.members.is_empty();
+            if !stays {
                 deserted = Some(name.clone());
             }
-            !shared.members.is_empty()
+            stays
         });
         deserted
     }

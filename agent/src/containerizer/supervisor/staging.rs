@@ -44,10 +44,15 @@ impl Supervisor {
         let inputs = self.inputs.clone();
         let volumes = Use::all(&prepared.launch, &self.settings.work_dir);
         let owners = self.volume_owners.clone();
+        let group = self.settings.provisioner.volumes_of(&prepared.launch);
         let task = tokio::spawn(async move {
             let mut prepared = prepared;
             let fetched = async {
                 let Prepared { launch, user, .. } = &mut *prepared;
+                let has_files = !launch.uris.is_empty();
+                if launch.attempt.as_ref().is_some_and(|own| own.is_restart) {
+                    launch.uris.clear();
+                }
                 // First, because the files may include credentials for the image.
                 if !launch.uris.is_empty() {
                     let _permit = fetches.acquire().await;
@@ -55,9 +60,9 @@ impl Supervisor {
                         .fetch(&launch.uris, &sandbox, user.on_host().as_ref())
                         .await
                         .map_err(LaunchError::fetch)?;
-                    if let Some(image) = &mut launch.image {
-                        sandbox_login::adopt(image, &sandbox).map_err(LaunchError::image)?;
-                    }
+                }
+                if let Some(image) = launch.image.as_mut().filter(|_| has_files) {
+                    sandbox_login::adopt(image, &sandbox).map_err(LaunchError::image)?;
                 }
                 // A framework can tell by a startup file's timestamp which inputs the task changed.
                 let startup = launch.confinement.startup.as_ref();
@@ -83,6 +88,15 @@ impl Supervisor {
                     let claimed = spawn_blocking(move || owners.claim(&volume, &container, &user));
                     claimed.await.map_err(|error| error.to_string())??;
                 }
+                if let (Some(group), Some(provided)) = (group, &mut provided) {
+                    let working_dir = provided.image.as_ref();
+                    let working_dir = working_dir.map(|image| image.record.working_dir.clone());
+                    let (launch, user) = (launch.clone(), user.clone());
+                    let open =
+                        move || group.open(&launch, (&user, working_dir.as_deref()), &owners);
+                    let opened = spawn_blocking(open).await;
+                    provided.volumes = opened.map_err(|error| error.to_string())??;
+                }
                 Ok::<_, LaunchError>(provided)
             };
             let fetched = fetched.await;
@@ -106,9 +120,12 @@ async fn hand_over(sandbox: &Path, user: &User) -> Result<(), String> {
 }
 
 /// Whether a container is to have an image, a network or a name of its own, the cluster's DNS
-/// server, or external volumes.
+/// server, or external or shared volumes.
 pub(super) fn is_provisioned(launch: &Launch) -> bool {
     let network = &launch.network;
-    let own = launch.image.is_some() || network.own.is_some() || network.hostname.is_some();
+    let own = launch.uses_shared()
+        || launch.image.is_some()
+        || network.own.is_some()
+        || network.hostname.is_some();
     (own || network.resolves_names || launch.has_external_volumes()) && launch.nested.is_none()
 }

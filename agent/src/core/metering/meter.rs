@@ -37,6 +37,8 @@ pub(super) struct Meter {
     origin: Origin,
     charged_until: Timestamp,
     charged_cpu_seconds: f64,
+    /// Of the task's earlier containers.
+    earlier_cpu_seconds: f64,
     latest: Option<Reading>,
     pub(super) history: History,
 }
@@ -54,12 +56,14 @@ impl Meter {
             origin,
             charged_until: now,
             charged_cpu_seconds: 0.0,
+            earlier_cpu_seconds: 0.0,
             latest: None,
             history: History::default(),
         }
     }
 
     pub(super) fn on_reading(&mut self, now: Timestamp, mut reading: Reading) {
+        reading.cpu_seconds += self.earlier_cpu_seconds;
         if self.origin == Origin::Recovered && self.latest.is_none() {
             self.charged_cpu_seconds = reading.cpu_seconds;
         }
@@ -77,11 +81,21 @@ impl Meter {
         if self.origin == Origin::Launched && !was_destroyed {
             let cpu = Duration::from_nanos(exit.user_cpu_ns.saturating_add(exit.system_cpu_ns));
             self.latest = Some(Reading {
-                cpu_seconds: cpu.as_secs_f64().max(self.charged_cpu_seconds),
+                cpu_seconds: (self.earlier_cpu_seconds + cpu.as_secs_f64())
+                    .max(self.charged_cpu_seconds),
                 memory_bytes: self
                     .latest
                     .map_or(exit.max_rss_bytes, |last| last.memory_bytes),
             });
+        }
+    }
+
+    /// Call it right after [`Self::charge`].
+    pub(super) fn on_restart(&mut self) {
+        self.earlier_cpu_seconds = self.charged_cpu_seconds;
+        self.origin = Origin::Launched;
+        if let Some(latest) = &mut self.latest {
+            latest.memory_bytes = 0;
         }
     }
 

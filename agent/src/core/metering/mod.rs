@@ -65,6 +65,14 @@ impl Metering {
         }
     }
 
+    /// A task's container has ended, and the next one counts from zero.
+    pub(super) fn restart_task(&mut self, now: Timestamp, key: &Key) {
+        if let Some(meter) = self.tasks.get_mut(key) {
+            meter.charge(now, &mut self.outbox);
+            meter.on_restart();
+        }
+    }
+
     pub(super) fn close_executor(&mut self, now: Timestamp, key: &ExecutorKey) {
         if let Some(mut meter) = self.executors.remove(key) {
             meter.charge(now, &mut self.outbox);

@@ -18,6 +18,7 @@ impl Task {
             container,
             progress,
             host,
+            position: _,
         } = saved;
         let why = progress.why.map(|_| Why::from_wire(progress.why()));
         let pid = progress.pid.unwrap_or(0);
@@ -86,10 +87,11 @@ impl Task {
         allot::TaskCheckpoint {
             framework_id: (&self.framework).into(),
             task: self.info.clone(),
-            container_id: self.container.as_str().to_owned(),
+            container_id: self.sandbox_container().as_str().to_owned(),
             agent_id: (&self.agent).into(),
             group,
             parent_container_id: parent.map(|parent| parent.as_str().to_owned()),
+            position: self.place_in_group().map(|(_, position)| position),
         }
     }
 
@@ -135,6 +137,7 @@ impl Task {
             healthy: self.healthy,
             health_failures: (failures > 0).then_some(failures),
             check: find(Which::Check).and_then(Checker::last).cloned(),
+            ..self.lifecycle_progress()
         }
     }
 }
@@ -149,6 +152,8 @@ impl Why {
             Self::Group => WireWhy::Group,
             Self::ExecutorShutdown => WireWhy::ExecutorShutdown,
             Self::Evicted => WireWhy::Evicted,
+            Self::ProbeFailed => WireWhy::ProbeFailed,
+            Self::MainTasksEnded => WireWhy::MainTasksEnded,
         }
     }
 
@@ -161,6 +166,8 @@ impl Why {
             WireWhy::Group => Self::Group,
             WireWhy::ExecutorShutdown => Self::ExecutorShutdown,
             WireWhy::Evicted => Self::Evicted,
+            WireWhy::ProbeFailed => Self::ProbeFailed,
+            WireWhy::MainTasksEnded => Self::MainTasksEnded,
         }
     }
 }

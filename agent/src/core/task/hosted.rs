@@ -201,6 +201,7 @@ impl Task {
     /// In a group, and its program runs, but not that of all the others yet.
     pub(in super::super) fn is_silent(&self) -> bool {
         matches!(self.host, Host::Group { .. })
+            && !self.has_lifecycle()
             && matches!(self.phase, Phase::Running { .. })
             && self.state == TaskState::TaskStaging
     }

@@ -32,7 +32,7 @@ impl Task {
     /// `started`, this describes its current state.
     fn statuses(&self, started: Timestamp) -> Vec<TaskStatus> {
         if self.statuses.is_empty() && self.state != TaskState::TaskStaging {
-            return vec![self.describe(started, self.state)];
+            return vec![details::status(&self.describe(started, self.state))];
         }
         let decode = |(_, bytes): &(TaskState, Box<[u8]>)| TaskStatus::decode(&bytes[..]).ok();
         self.statuses.iter().filter_map(decode).collect()
@@ -42,6 +42,7 @@ impl Task {
     pub(in super::super) fn registered_details(&self, started: Timestamp) -> Bytes {
         let latest = self.statuses(started).pop().map(|status| TaskStatus {
             healthy: status.healthy.or(self.healthy),
+            lifecycle: self.lifecycle_status(),
             ..status
         });
         details::encode(mesos::Task {
@@ -109,7 +110,7 @@ impl Task {
 
     /// Its own container, unless it has ended or runs in a custom executor.
     pub(in super::super) fn listed_container(&self) -> Option<ListedContainer> {
-        if self.is_ended() || matches!(self.host, Host::Executor(_)) {
+        if self.is_ended() || self.is_idle() || matches!(self.host, Host::Executor(_)) {
             return None;
         }
         let part = ContainerPart::new(&self.container, self.pid(), &self.requested());

@@ -120,6 +120,7 @@ impl Task {
             healthy: self.healthy,
             check_status: self.checks.iter().find_map(Checker::last).cloned(),
             container_status: Some(self.container_status()),
+            lifecycle: self.lifecycle_status(),
             ..Default::default()
         }
     }
@@ -232,13 +233,14 @@ impl Task {
             .as_mut()
             .is_some_and(|flight| std::mem::take(&mut flight.is_overtaken));
         if is_overtaken
-            && self.is_discoverable()
+            && (self.is_discoverable() || self.has_lifecycle())
             && let Some(status) = self.pending.back()
         {
             let latest = allot::LatestStatus {
                 framework_id: (&self.framework).into(),
                 status: TaskStatus {
                     healthy: self.healthy,
+                    lifecycle: status.lifecycle.clone(),
                     ..details::status(status)
                 },
             };

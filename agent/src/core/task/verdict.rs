@@ -110,6 +110,16 @@ impl Verdict {
                 Some(Reason::TaskHealthCheckStatusUpdated),
                 "Killed because its health check failed too often".to_owned(),
             ),
+            (Some((Why::ProbeFailed, _)), _) => verdict(
+                TaskState::TaskFailed,
+                Some(Reason::TaskHealthCheckStatusUpdated),
+                "Stopped because a probe or hook failed".to_owned(),
+            ),
+            (Some((Why::MainTasksEnded, _)), _) => verdict(
+                TaskState::TaskKilled,
+                None,
+                "Stopped because the main tasks of its group have ended".to_owned(),
+            ),
             (Some((Why::Evicted, _)), _) => verdict(
                 TaskState::TaskKilled,
                 Some(Reason::ContainerPreempted),
@@ -185,7 +195,7 @@ impl Verdict {
 }
 
 /// As Mesos' command executor words it.
-fn exit_message(subject: &str, exit: &allot::TaskExit) -> String {
+pub(super) fn exit_message(subject: &str, exit: &allot::TaskExit) -> String {
     match (exit.code, exit.signal) {
         (Some(code), _) => format!("{subject} exited with status {code}"),
         (None, Some(signal)) => format!("{subject} terminated with signal {}", signal_name(signal)),

@@ -222,7 +222,9 @@ async fn run(
         }
         if let Some(Said::Register(register)) = &mut message.message {
             register.host = Some(Box::new(host.borrow().clone()));
-            register.agent.features = vec![Feature::Startup.into(), Feature::ResizeVolume.into()];
+            register.agent.features = [Feature::Startup, Feature::ResizeVolume, Feature::Groups]
+                .map(Into::into)
+                .into();
             if let Some(url) = &relay_url {
                 relay::advertise(url, register);
             }

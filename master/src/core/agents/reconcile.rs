@@ -157,6 +157,7 @@ impl Core {
         if task.is_terminal() {
             return;
         }
+        task.note_reported_lifecycle(&reported.details);
         let returned = task.state == TaskState::TaskUnreachable;
         if task.grant.resources != reported.resources {
             // The agent knows best what it gave to the task.
@@ -200,7 +201,7 @@ impl Core {
         let Some(task) = framework.tasks.get_mut(task_id).filter(|t| t.holds) else {
             return;
         };
-        let status = master_status(
+        let mut status = master_status(
             now,
             task_id.into(),
             Some(agent_id),
@@ -208,6 +209,7 @@ impl Core {
             Reason::AgentReregistered,
             "the agent re-registered with the task".to_owned(),
         );
+        task.add_lifecycle(&mut status);
         // Beside telling the framework, this replaces what `status` said of being unreachable.
         task.status = Some(Box::new(status.clone()));
         task.unacknowledged = false;
@@ -242,7 +244,7 @@ impl Core {
         agent.idle_since = now;
         agent.tasks.insert((framework_id.clone(), task_id.clone()));
         let launched_at = reported.launched_at.map_or(now, |at| at.min(now));
-        let task = Task {
+        let mut task = Task {
             name: reported.name,
             executor: reported.executor,
             agent: agent_id.clone(),
@@ -258,6 +260,7 @@ impl Core {
             launched_at,
             running_at: None,
             status: None,
+            newest: None,
             unacknowledged: false,
             kill: None,
             described: 0,
@@ -266,6 +269,7 @@ impl Core {
             details: reported.details,
             member: None,
         };
+        task.note_reported_lifecycle(&task.details.clone());
         framework.tasks.insert(task_id.clone(), task);
         self.task_changed(Change::TaskAdded, framework_id, &task_id);
     }

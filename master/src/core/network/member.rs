@@ -35,6 +35,8 @@ pub(in super::super) struct Member {
     /// Its container's own address.
     pub(super) address: Option<Ipv4Addr>,
     healthy: Option<bool>,
+    /// `ready` in the newest status of its lifecycle, if it has one.
+    pub(super) is_probed_ready: Option<bool>,
     /// Whether its framework considers it ready.
     pub(super) verdict: Option<bool>,
     /// An earlier leader launched it, and may have had its framework's verdict.
@@ -53,6 +55,7 @@ pub(super) enum Unready {
     Stopping,
     Unchecked,
     Unhealthy,
+    NotReady,
     Denied,
     /// Agents keep what they knew.
     Unknown,
@@ -65,6 +68,7 @@ impl Unready {
             Self::Stopping => "being killed",
             Self::Unchecked => "waiting for its first health check",
             Self::Unhealthy => "failing its health check",
+            Self::NotReady => "restarting, or not passing its probes",
             Self::Denied => "not ready according to its framework",
             Self::Unknown => "not confirmed by its framework since the masters' failover",
         }
@@ -79,6 +83,7 @@ impl Member {
             stage: Stage::Starting,
             address: None,
             healthy: None,
+            is_probed_ready: None,
             verdict: None,
             is_recovered: false,
             memberships: None,
@@ -119,6 +124,7 @@ impl Member {
         Err(match (self.healthy, self.verdict) {
             _ if is_being_killed || self.stage > Stage::Running => Unready::Stopping,
             _ if self.stage == Stage::Starting => Unready::Starting,
+            _ if self.is_probed_ready == Some(false) => Unready::NotReady,
             (Some(false), _) => Unready::Unhealthy,
             (None, _) if self.spec.has_health_check => Unready::Unchecked,
             (_, Some(true)) => return Ok(()),

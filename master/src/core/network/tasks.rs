@@ -120,9 +120,11 @@ impl Core {
     ) {
         let framework = FrameworkId::try_from(&latest.framework_id);
         if let (Ok(id), Ok(task_id)) = (framework, TaskId::try_from(&latest.status.task_id))
-            && let Some(task) = self.frameworks.get(&id).and_then(|f| f.tasks.get(&task_id))
+            && let Some(task) =
+                (self.frameworks.get_mut(&id)).and_then(|f| f.tasks.get_mut(&task_id))
             && task.agent == *agent
         {
+            task.note_lifecycle(&latest.status);
             self.observe_status(&id, &task_id, &latest.status);
         }
     }
@@ -282,6 +284,7 @@ impl Core {
         let (network, now) = (&mut self.network, self.out.now);
         let key = (id.clone(), task_id.clone());
         member.advance(task.state);
+        member.is_probed_ready = task.newest.as_ref().map(|own| own.lifecycle.ready());
         let is_live = task.holds && member.stage != Stage::Ended;
         if !is_live {
             member.leave(&key, &mut network.services);

@@ -59,7 +59,7 @@ impl TaskRow {
     /// of TASK_RUNNING if that was earlier.
     pub fn to_task(&self) -> mesos::Task {
         let mut task = details::decode(&self.details);
-        let reported = task.statuses.pop();
+        let reported = task.statuses.pop().map(|own| details::status(&own));
         task.statuses.clear();
         let latest = self.status.as_deref().cloned().or(reported);
         let latest = latest.or_else(|| {

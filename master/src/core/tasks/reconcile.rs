@@ -92,6 +92,7 @@ impl Core {
                 status.container_status = reported.container_status;
                 status.executor_id = reported.executor_id.or(status.executor_id);
             }
+            task.add_lifecycle(&mut status);
             self.add_unreachable_time(&mut status, &task.agent);
             return Some(status);
         };
@@ -102,6 +103,7 @@ impl Core {
             uuid: None,
             ..(**latest).clone()
         };
+        task.add_lifecycle(&mut status);
         self.add_unreachable_time(&mut status, &task.agent);
         Some(status)
     }

@@ -36,6 +36,8 @@ pub(in super::super) struct Task {
     pub(in super::super) running_at: Option<Timestamp>,
     /// The latest status for the framework, in the agent's words.
     pub(in super::super) status: Option<Box<mesos::TaskStatus>>,
+    /// Of a task with a lifecycle.
+    pub(in super::super) newest: Option<Box<super::lifecycle::Newest>>,
     /// `status` awaits its acknowledgement.
     pub(in super::super) unacknowledged: bool,
     /// Somebody wants it dead; told again to an agent that comes back.

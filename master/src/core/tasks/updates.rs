@@ -140,6 +140,7 @@ impl Core {
             );
         }
         task.unacknowledged = !removed;
+        task.note_lifecycle(&status);
         task.status = Some(Box::new(status.clone()));
         let observed = task.member.is_some().then(|| status.clone());
         if removed {

@@ -284,6 +284,7 @@ impl Core {
             launched_at: now,
             running_at: None,
             status: None,
+            newest: None,
             unacknowledged: false,
             kill: None,
             described: len,

@@ -1,6 +1,7 @@
 //! What a task must be like to start, and whether its offers suffice.
 
 mod fields;
+mod groups;
 
 use allotment_allocator::Grant;
 use allotment_proto::convert::{self, ResourceError};
@@ -166,6 +167,8 @@ pub(super) fn single(
     info: &mesos::TaskInfo,
 ) -> Result<Single, TaskFault> {
     let asked = validate(framework, agent, pool, info)?;
+    groups::check(agent, info.container.as_deref(), groups::Owner::Other)
+        .map_err(TaskFault::Field)?;
     short_enough(framework, asked.len)?;
     if info.executor.is_none() && has_own_cgroups(info) {
         return Err(TaskFault::OwnCgroups);
@@ -216,6 +219,12 @@ pub(super) fn together(
         if all.iter().any(|other| other.id == asked.id) {
             return Err(group(TaskFault::Twice(asked.id)));
         }
+        let owner = match is_default(executor) {
+            true => groups::Owner::GroupTask,
+            false => groups::Owner::Other,
+        };
+        let placed = groups::check(agent, info.container.as_deref(), owner);
+        placed.map_err(TaskFault::Field).map_err(of_this)?;
         in_group(executor, info).map_err(of_this)?;
         add_disjoint(&mut needed, &asked.resources.unshared()).map_err(group)?;
         all.push(asked);
@@ -241,10 +250,12 @@ fn in_group(executor: &mesos::ExecutorInfo, info: &mesos::TaskInfo) -> Result<()
     if is_default(executor) && !has_command {
         return Err(TaskFault::NoCommand);
     }
-    if !info.limits.is_empty() && !has_own_cgroups(info) {
+    // Frameworks that use lifecycles know that every task has its own cgroups here.
+    let has_lifecycle = (info.container.as_ref()).is_some_and(|own| own.lifecycle.is_some());
+    if !info.limits.is_empty() && !has_own_cgroups(info) && !has_lifecycle {
         return Err(TaskFault::LimitsInGroup);
     }
-    if info.resources.is_empty() {
+    if info.resources.is_empty() && !groups::is_init(info) {
         return Err(TaskFault::NoResources);
     }
     Ok(())
@@ -331,6 +342,11 @@ fn named(
         };
     }
     fields::executor(info).map_err(TaskFault::ExecutorField)?;
+    let owner = match is_default(info) {
+        true => groups::Owner::DefaultExecutor,
+        false => groups::Owner::Other,
+    };
+    groups::check(agent, info.container.as_ref(), owner).map_err(TaskFault::ExecutorField)?;
     size::executors(agent, info).map_err(|(len, max)| TaskFault::Executors {
         agent: agent.id.clone(),
         len,

@@ -1,0 +1,60 @@
+//! What differs for the containers of a task with a lifecycle: they share one sandbox, and may
+//! refuse to run as root.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use super::user::User;
+use crate::core::Launch;
+
+/// Prepares the sandbox of an earlier attempt for the next. Returns false if there is none.
+///
+/// The task has had write access to it, so only names directly in it are touched.
+pub(super) fn reuse_sandbox(sandbox: &Path, launch: &Launch) -> io::Result<bool> {
+    let Some(attempt) = launch.attempt.as_ref().filter(|_| sandbox.is_dir()) else {
+        return Ok(false);
+    };
+    if attempt.rotates_logs {
+        keep_previous(sandbox, "stdout");
+        keep_previous(sandbox, "stderr");
+    }
+    if attempt.is_restart {
+        return Ok(true);
+    }
+    // The program never ran. Start over, because the earlier attempt may have stopped halfway.
+    allotment_images::remove::remove_all(sandbox)?;
+    Ok(false)
+}
+
+/// Renames a log to `NAME.previous`, and deletes the older parts of its run.
+fn keep_previous(sandbox: &Path, name: &str) {
+    // Otherwise a reader that follows the log would take them for its continuation.
+    for n in 1.. {
+        if fs::remove_file(sandbox.join(format!("{name}.{n}"))).is_err() {
+            break;
+        }
+    }
+    match fs::rename(sandbox.join(name), sandbox.join(format!("{name}.previous"))) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            let sandbox = sandbox.display();
+            tracing::debug!(%sandbox, name, %error, "cannot keep the previous run's log");
+        }
+        _ => {}
+    }
+}
+
+/// Enforces `Lifecycle.non_root` for the user that the image resolved.
+pub(super) fn check_non_root(launch: &Launch, user: &User) -> Result<(), String> {
+    let switched = user.switch.as_ref().map(|(uid, ..)| *uid);
+    let uid = switched.or_else(|| user.seems.map(|(uid, _)| uid));
+    let uid = uid.unwrap_or_else(|| nix::unistd::geteuid().as_raw());
+    if uid == 0 && launch.attempt.as_ref().is_some_and(|own| own.non_root) {
+        return Err(
+            "the container must not run as root, but its user has uid 0; name another user in the \
+             task or the image"
+                .to_owned(),
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,259 @@
+//! Groups whose tasks have a `Lifecycle`: which task starts, restarts or stops next.
+//!
+//! - `spec`: the validated settings. `probes`: their schedule and thresholds.
+//! - `attempt`: what a lifecycle changes about a launch.
+//! - The state of one task is in `task::supervised`.
+//!
+//! A group has no state of its own. Whenever one of its tasks changes, [`Core::advance_groups`]
+//! derives the next steps from the live tasks, so recovery needs no separate path.
+
+mod attempt;
+mod probes;
+mod spec;
+
+use allotment_proto::allot;
+use allotment_proto::allot::lifecycle::Stage;
+use allotment_types::{Resources, Timestamp};
+
+pub use attempt::Attempt;
+pub use probes::{Exchange, Request};
+pub(super) use probes::{Finding, Prober};
+pub(super) use spec::{Action, Spec, complete_group, lifecycle_of};
+
+use super::executor::ExecutorKey;
+use super::task::{Task, Why};
+use super::{ContainerId, Core, Effect, Key, Outcome, Step, Stopping};
+
+/// An executor and the number of one of its groups.
+pub(super) type GroupKey = (ExecutorKey, u64);
+
+impl Core {
+    /// Acts on every group in which a task has changed.
+    pub(super) fn advance_groups(&mut self, now: Timestamp, step: &mut Step) {
+        // Each action settles a task, which lists its group again.
+        while let Some(group) = self.changed_groups.pop_first() {
+            let members = self.members(&group);
+            if self.end_idle(now, &members, step) {
+                continue;
+            }
+            self.stop_in_order(now, &members, step);
+            self.share_address(&members);
+            self.start_in_order(now, &members, step);
+            // An ended task may take the others along, which they need not report twice.
+            if self.changed_groups.contains(&group) {
+                continue;
+            }
+            for key in &members {
+                let tells_killing = self.tells_killing(&key.0);
+                if let Some(task) = self.tasks.get_mut(key)
+                    && task.report(now, tells_killing, &mut self.random)
+                {
+                    self.settle(now, key, step);
+                }
+            }
+        }
+    }
+
+    /// The live tasks of a group, in the order of its launch.
+    fn members(&self, group: &GroupKey) -> Vec<Key> {
+        let executor = self.executors.get(&group.0);
+        let ids = executor.into_iter().flat_map(|executor| &executor.tasks);
+        let mut members: Vec<(u32, Key)> = ids
+            .filter_map(|id| {
+                let key = (group.0.0.clone(), id.clone());
+                let (number, position) = self.tasks.get(&key)?.place_in_group()?;
+                (number == group.1).then_some((position, key))
+            })
+            .collect();
+        members.sort();
+        members.into_iter().map(|(_, key)| key).collect()
+    }
+
+    fn each<'a>(&'a self, keys: &'a [Key]) -> impl DoubleEndedIterator<Item = (&'a Key, &'a Task)> {
+        keys.iter()
+            .filter_map(|key| Some((key, self.tasks.get(key)?)))
+    }
+
+    /// Ends the tasks that have no container and will get none. Returns whether there were any.
+    fn end_idle(&mut self, now: Timestamp, members: &[Key], step: &mut Step) -> bool {
+        let ended: Vec<(ContainerId, Outcome)> = self
+            .each(members)
+            .filter_map(|(_, task)| Some((task.container().clone(), task.idle_outcome()?)))
+            .collect();
+        let is_any = !ended.is_empty();
+        for (container, outcome) in ended {
+            let sandbox = allot::SandboxSummary::default();
+            self.on_ended(now, container, (outcome, sandbox), step);
+        }
+        is_any
+    }
+
+    /// Stops what outlives the MAIN tasks, and signals each stopping task whose turn has come.
+    fn stop_in_order(&mut self, now: Timestamp, members: &[Key], step: &mut Step) {
+        let has = |stage| self.each(members).any(|(_, task)| task.stage() == stage);
+        let (has_main, has_init) = (has(Stage::Main), has(Stage::Init));
+        if !has_main {
+            let rest = self.each(members).filter(|(_, task)| !task.is_leaving());
+            let rest: Vec<Key> = rest.map(|(key, _)| key.clone()).collect();
+            self.kill_each(now, &rest, Why::MainTasksEnded, step);
+        }
+        let last_sidecar = self
+            .each(members)
+            .rfind(|(_, task)| task.stage() == Stage::Sidecar)
+            .map(|(key, _)| key.clone())
+            .filter(|_| !has_main && !has_init);
+        for key in members {
+            let is_next_sidecar = last_sidecar.as_ref() == Some(key);
+            if let Some(task) = self.tasks.get_mut(key)
+                && task.signal_if_due(now, is_next_sidecar, &mut step.then)
+            {
+                self.settle(now, key, step);
+            }
+        }
+    }
+
+    /// Gives the address of the group's network to the tasks that will join it.
+    fn share_address(&mut self, members: &[Key]) {
+        let known = self
+            .each(members)
+            .find_map(|(_, task)| task.group_address());
+        let Some(address) = known else {
+            return;
+        };
+        for key in members {
+            if let Some(task) = self.tasks.get_mut(key) {
+                task.learn_group_address(address);
+            }
+        }
+    }
+
+    fn start_in_order(&mut self, now: Timestamp, members: &[Key], step: &mut Step) {
+        let (mut due, mut mains, mut is_blocked) = (Vec::new(), Vec::new(), false);
+        for (key, task) in self.each(members) {
+            match task.stage() {
+                _ if task.is_due_to_restart() => due.push(key.clone()),
+                _ if !task.is_waiting() => {}
+                Stage::Main => mains.push(key.clone()),
+                Stage::Init | Stage::Sidecar if !is_blocked => due.push(key.clone()),
+                Stage::Init | Stage::Sidecar => {}
+            }
+            is_blocked |= task.blocks_later_tasks();
+        }
+        if !is_blocked {
+            due.extend(mains);
+        }
+        if due.is_empty() || self.stopping != Stopping::No || self.is_recovering_mates(members) {
+            return;
+        }
+        for key in due {
+            self.start_attempt(now, &key, step);
+        }
+    }
+
+    /// The shared namespaces are found again through the containers that still run, so a new
+    /// container must wait for news of them.
+    fn is_recovering_mates(&self, members: &[Key]) -> bool {
+        self.each(members).any(|(_, task)| task.is_recovering())
+    }
+
+    fn start_attempt(&mut self, now: Timestamp, key: &Key, step: &mut Step) {
+        let Some(task) = self.tasks.get(key) else {
+            return;
+        };
+        let planned = self.plan_again(key, task, task.sandbox_container());
+        let lent = task.resources().is_empty().then(|| self.lent_to(key));
+        let Some(task) = self.tasks.get_mut(key) else {
+            return;
+        };
+        self.containers.remove(task.container());
+        task.begin_attempt(&mut self.random);
+        let container = task.container().clone();
+        self.containers.insert(container.clone(), key.clone());
+        match planned {
+            Ok(mut launch) => {
+                task.adapt(&mut launch);
+                if let Some(lent) = lent {
+                    launch.borrow(&lent);
+                }
+                step.then.push(Effect::Start(Box::new(launch)));
+                self.settle(now, key, step);
+            }
+            // The agent's settings have changed since the group was accepted.
+            Err(refusal) => {
+                let outcome = Outcome::NotStarted {
+                    step: allot::LaunchStep::Other,
+                    message: refusal.message,
+                };
+                self.on_ended(now, container, (outcome, Default::default()), step);
+            }
+        }
+    }
+
+    /// The resources of a task's executor and of the MAIN tasks of its group.
+    fn lent_to(&self, key: &Key) -> Resources {
+        let Some(group) = self.tasks.get(key).and_then(Task::supervised_group) else {
+            return Resources::EMPTY;
+        };
+        let own = self.executors.get(&group.0).map(|e| e.resources.clone());
+        let members = self.members(&group);
+        let mains = self
+            .each(&members)
+            .filter(|(_, task)| task.stage() == Stage::Main);
+        mains.fold(own.unwrap_or_default(), |sum, (_, task)| {
+            sum.plus(task.resources())
+        })
+    }
+
+    /// A container has ended. Returns whether its task lives on and will get another.
+    pub(super) fn restart_later(
+        &mut self,
+        now: Timestamp,
+        container: &ContainerId,
+        outcome: &Outcome,
+        step: &mut Step,
+    ) -> bool {
+        let Some(key) = self.containers.get(container).cloned() else {
+            return false;
+        };
+        let task = self.tasks.get_mut(&key);
+        if !task.is_some_and(|task| task.end_attempt(now, outcome)) {
+            return false;
+        }
+        self.metering.restart_task(now, &key);
+        self.end_nested_in(container, step);
+        step.then.push(Effect::Release(container.clone()));
+        self.settle(now, &key, step);
+        true
+    }
+
+    /// A task of a group has ended. The group's network is held until the last task of the
+    /// executor that could still start a container.
+    pub(super) fn release_network(&self, key: &Key, step: &mut Step) {
+        let group = self.tasks.get(key).and_then(Task::supervised_group);
+        let Some(executor) = group.and_then(|group| self.executors.get(&group.0)) else {
+            return;
+        };
+        let is_needed = executor.tasks.iter().any(|id| {
+            let other = self.tasks.get(&(key.0.clone(), id.clone()));
+            other.is_some_and(|other| other.has_lifecycle() && !other.is_ended())
+        });
+        if !is_needed {
+            let run = executor.container.clone();
+            step.then.push(Effect::ReleaseNetwork(run));
+        }
+    }
+
+    pub(super) fn on_image_resolved(&mut self, container: &ContainerId, image_id: String) {
+        let key = self.containers.get(container);
+        if let Some(task) = key.and_then(|key| self.tasks.get_mut(key)) {
+            task.set_image_id(image_id);
+        }
+    }
+
+    /// The first process of a task's container, and the task's address.
+    pub fn probe_target(&self, container: &ContainerId) -> (Option<i32>, Option<std::net::IpAddr>) {
+        let key = self.containers.get(container);
+        let task = key.and_then(|key| self.tasks.get(key));
+        task.map_or((None, None), |task| (task.pid(), task.address()))
+    }
+}

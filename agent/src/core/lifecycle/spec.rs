@@ -1,0 +1,253 @@
+//! A task's `Lifecycle`, validated, and the rules for where it may appear.
+
+use std::time::Duration;
+
+use allotment_proto::allot::lifecycle::{Restart, Stage};
+use allotment_proto::allot::probe_action::Action as WireAction;
+use allotment_proto::{allot, mesos};
+use allotment_types::TaskId;
+
+use super::super::check::{self, Probe, Which};
+use super::super::exec::Command;
+use super::probes::{Exchange, Prober, Request};
+
+/// A shorter backoff or interval would keep the agent busy with one task.
+const PAUSE_MIN: f64 = 0.01;
+const ARGUMENTS_MAX: usize = 10_000;
+const HEADERS_MAX: usize = 100;
+
+/// The settings that decide when a task starts, restarts and stops.
+#[derive(Debug)]
+pub(in super::super) struct Spec {
+    pub(in super::super) stage: Stage,
+    pub(in super::super) restart: Restart,
+    backoff: Duration,
+    backoff_max: Duration,
+    pub(in super::super) is_independent: bool,
+    pub(in super::super) retries_launch: bool,
+    pub(in super::super) probes: Vec<Prober>,
+    pub(in super::super) post_start: Option<Action>,
+    pub(in super::super) pre_stop: Option<Action>,
+}
+
+/// What a hook does.
+#[derive(Debug)]
+pub(in super::super) enum Action {
+    Probe(Probe),
+    Sleep(Duration),
+}
+
+/// The lifecycle that a task asks for.
+pub(in super::super) fn lifecycle_of(info: &mesos::TaskInfo) -> Option<&allot::Lifecycle> {
+    info.container.as_ref()?.lifecycle.as_deref()
+}
+
+impl Spec {
+    /// # Errors
+    /// The invalid field, as a clause that follows "task X".
+    pub(in super::super) fn of(wire: &allot::Lifecycle) -> Result<Self, String> {
+        Self::read(wire).map_err(|why| format!("has an invalid lifecycle: {why}"))
+    }
+
+    fn read(wire: &allot::Lifecycle) -> Result<Self, String> {
+        if let Some(stage) = wire.stage.filter(|n| Stage::try_from(*n).is_err()) {
+            return Err(format!("`stage` is {stage}; use MAIN, INIT or SIDECAR"));
+        }
+        if let Some(restart) = wire.restart.filter(|n| Restart::try_from(*n).is_err()) {
+            return Err(format!(
+                "`restart` is {restart}; use NEVER, ON_FAILURE or ALWAYS"
+            ));
+        }
+        if wire.independent() && wire.stage() != Stage::Main {
+            return Err("`independent` applies only to MAIN tasks; omit it".to_owned());
+        }
+        if wire.address_placeholder.as_deref() == Some("") {
+            return Err("`address_placeholder` is empty; give a text, or omit it".to_owned());
+        }
+        let probes = [
+            (Which::Startup, "startup_probe", &wire.startup_probe),
+            (Which::Liveness, "liveness_probe", &wire.liveness_probe),
+            (Which::Readiness, "readiness_probe", &wire.readiness_probe),
+        ];
+        let probes = probes.into_iter().filter_map(|(which, field, probe)| {
+            Some(prober(which, probe.as_ref()?).map_err(|why| format!("in `{field}`, {why}")))
+        });
+        let hook = |field: &str, hook: &Option<allot::ProbeAction>| {
+            let hook = hook.as_ref().map(action).transpose();
+            hook.map_err(|why| format!("in `{field}`, {why}"))
+        };
+        let backoff = seconds("backoff_seconds", wire.backoff_seconds(), PAUSE_MIN)?;
+        let backoff_max = seconds("max_backoff_seconds", wire.max_backoff_seconds(), PAUSE_MIN)?;
+        Ok(Self {
+            stage: wire.stage(),
+            restart: wire.restart(),
+            backoff,
+            backoff_max,
+            is_independent: wire.independent(),
+            retries_launch: wire.retry_launch(),
+            probes: probes.collect::<Result<_, _>>()?,
+            post_start: hook("post_start", &wire.post_start)?,
+            pre_stop: hook("pre_stop", &wire.pre_stop)?,
+        })
+    }
+
+    /// The wait before the next attempt, after `n_earlier` restarts in a row.
+    pub(in super::super) fn delay(&self, n_earlier: u32) -> Duration {
+        let Some(n_doublings) = n_earlier.checked_sub(1) else {
+            return Duration::ZERO;
+        };
+        let factor = 2_u32.saturating_pow(n_doublings);
+        self.backoff.saturating_mul(factor).min(self.backoff_max)
+    }
+
+    /// Whether a run of this length resets the backoff.
+    pub(in super::super) fn is_stable(&self, seconds: f64) -> bool {
+        seconds >= 2.0 * self.backoff_max.as_secs_f64()
+    }
+}
+
+/// Gives every task of a group a lifecycle if one of them has any.
+///
+/// # Errors
+/// A sentence, if the group has no MAIN task.
+pub(in super::super) fn complete_group(
+    tasks: &mut [(TaskId, mesos::TaskInfo)],
+) -> Result<(), String> {
+    if tasks.iter().all(|(_, task)| lifecycle_of(task).is_none()) {
+        return Ok(());
+    }
+    let mut has_main = false;
+    for (_, task) in tasks {
+        let container = task.container.get_or_insert_with(|| {
+            Box::new(mesos::ContainerInfo {
+                r#type: mesos::container_info::Type::Mesos.into(),
+                ..Default::default()
+            })
+        });
+        has_main |= container.lifecycle.get_or_insert_default().stage() == Stage::Main;
+    }
+    match has_main {
+        true => Ok(()),
+        false => Err("the group has only INIT and SIDECAR tasks; add a MAIN task".to_owned()),
+    }
+}
+
+fn prober(which: Which, wire: &allot::Probe) -> Result<Prober, String> {
+    let Action::Probe(probe) = action(&wire.action)? else {
+        return Err("`sleep_seconds` is only for hooks; use another action".to_owned());
+    };
+    for (field, count) in [
+        ("successes", wire.successes()),
+        ("failures", wire.failures()),
+    ] {
+        if count == 0 {
+            return Err(format!("`{field}` is 0; give 1 or more"));
+        }
+    }
+    if which == Which::Readiness && wire.grace_seconds.is_some() {
+        return Err("`grace_seconds` is set, but this probe stops nothing; omit it".to_owned());
+    }
+    let grace = wire.grace_seconds;
+    Ok(Prober {
+        which,
+        probe,
+        delay: seconds("delay_seconds", wire.delay_seconds(), 0.0)?,
+        interval: seconds("interval_seconds", wire.interval_seconds(), PAUSE_MIN)?,
+        timeout: seconds("timeout_seconds", wire.timeout_seconds(), PAUSE_MIN)?,
+        thresholds: (wire.successes(), wire.failures()),
+        grace: (grace.map(|grace| seconds("grace_seconds", grace, 0.0))).transpose()?,
+        due_at: None,
+        streaks: (0, 0),
+    })
+}
+
+fn action(wire: &allot::ProbeAction) -> Result<Action, String> {
+    let (port, exchange) = match &wire.action {
+        None => {
+            return Err("no action is set; set `command`, `http`, `tcp_port` or `grpc`".to_owned());
+        }
+        Some(WireAction::Command(_) | WireAction::SleepSeconds(_)) if wire.on_loopback() => {
+            return Err("`on_loopback` is set without a network action; omit it".to_owned());
+        }
+        Some(WireAction::SleepSeconds(time)) => {
+            return seconds("sleep_seconds", *time, 0.0).map(Action::Sleep);
+        }
+        Some(WireAction::Command(wire)) => return command(&wire.argv).map(Action::Probe),
+        Some(WireAction::TcpPort(port)) => (*port, Exchange::Tcp),
+        Some(WireAction::Grpc(grpc)) => (grpc.port, Exchange::Grpc(grpc.service().to_owned())),
+        Some(WireAction::Http(wire)) => (wire.port, http_get(wire)?),
+    };
+    Ok(Action::Probe(Probe::Request(Box::new(Request {
+        port: check::port(port).map_err(|what| format!("it asks for {what}"))?,
+        on_loopback: wire.on_loopback(),
+        exchange,
+    }))))
+}
+
+fn command(argv: &[String]) -> Result<Probe, String> {
+    let Some(program) = argv.first().filter(|program| !program.is_empty()) else {
+        return Err("`command.argv` names no program; give at least one word".to_owned());
+    };
+    if argv.len() > ARGUMENTS_MAX {
+        return Err(format!(
+            "`command.argv` has {} words; the limit is {ARGUMENTS_MAX}",
+            argv.len()
+        ));
+    }
+    if argv.iter().any(|word| word.contains('\0')) {
+        return Err("`command.argv` contains a NUL byte; remove it".to_owned());
+    }
+    Ok(Probe::Command(Box::new(Command {
+        program: program.clone(),
+        argv: argv.to_vec(),
+        environment: Vec::new(),
+        user: None,
+    })))
+}
+
+fn http_get(wire: &allot::probe_action::Http) -> Result<Exchange, String> {
+    let path = match wire.path() {
+        path if path.starts_with('/') => path.to_owned(),
+        path => format!("/{path}"),
+    };
+    if path.parse::<http::uri::PathAndQuery>().is_err() {
+        return Err(format!(
+            "`http.path` {path:.200?} is invalid; percent-encode spaces and control characters"
+        ));
+    }
+    if wire.headers.len() > HEADERS_MAX {
+        return Err(format!(
+            "`http.headers` has {} entries; the limit is {HEADERS_MAX}",
+            wire.headers.len()
+        ));
+    }
+    let mut headers = http::HeaderMap::new();
+    for header in &wire.headers {
+        // The value may be a credential, so the error omits it.
+        let (Ok(name), Ok(mut value)) = (
+            http::HeaderName::try_from(&header.name),
+            http::HeaderValue::try_from(&header.value),
+        ) else {
+            return Err(format!(
+                "the header {:.200?} has an invalid name or value; remove control characters, \
+                 and spaces in the name",
+                header.name
+            ));
+        };
+        value.set_sensitive(true);
+        headers.append(name, value);
+    }
+    Ok(Exchange::Http {
+        tls: wire.tls(),
+        path,
+        headers,
+    })
+}
+
+/// A time that is too long for a [`Duration`] means forever.
+fn seconds(field: &str, value: f64, least: f64) -> Result<Duration, String> {
+    if value >= least {
+        return Ok(Duration::try_from_secs_f64(value).unwrap_or(Duration::MAX));
+    }
+    Err(format!("`{field}` is {value}; give {least} or more"))
+}

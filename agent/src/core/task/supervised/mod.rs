@@ -1,0 +1,190 @@
+//! The state of a task with a `Lifecycle`, and its place in its group.
+//!
+//! Between containers such a task is *idle*: its [`Phase`] is `Starting`, and it keeps the id of
+//! its latest container. `runs` starts and ends attempts, `probing` runs probes and hooks, `stop`
+//! handles kills, and `reports` turns changes into status updates and checkpoint records.
+
+mod probing;
+mod reports;
+mod runs;
+mod stop;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use allotment_proto::allot::LifecycleStatus;
+use allotment_proto::allot::lifecycle::Stage;
+use allotment_proto::allot::lifecycle_status::Phase as Shown;
+use allotment_types::Timestamp;
+
+use super::super::docker;
+use super::super::lifecycle::{GroupKey, Spec, lifecycle_of};
+use super::super::network::Network;
+use super::super::sandbox::ContainerId;
+use super::{Host, Phase, Task};
+use probing::Hook;
+
+/// The first update waits this long for the program to start, which makes it unnecessary.
+const FIRST_UPDATE_DELAY: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub(super) struct Supervised {
+    spec: Spec,
+    /// Its index in its group.
+    position: u32,
+    /// Its first container, which names its sandbox.
+    sandbox: ContainerId,
+    /// It names no network of its own.
+    is_in_group_network: bool,
+    status: LifecycleStatus,
+    /// `None` in BACKOFF: the wait is over.
+    restart_at: Option<Timestamp>,
+    /// Restarts since the backoff was last reset.
+    n_attempts: u32,
+    hook: Option<Hook>,
+    /// It is being stopped, but its signal waits for `pre_stop` or for other tasks.
+    owes_signal: bool,
+    /// What its launch waits for, such as a pull.
+    waits_for: Option<String>,
+    is_unreported: bool,
+    quiet_until: Option<Timestamp>,
+    /// It died with the machine or with an earlier agent, as did the rest of its group.
+    is_lost: bool,
+}
+
+impl Task {
+    /// Makes it wait for its turn, if it has a lifecycle.
+    pub(in super::super) fn supervise(&mut self, now: Timestamp, position: u32) {
+        let Some(Ok(spec)) = lifecycle_of(&self.info).map(Spec::of) else {
+            return;
+        };
+        let has_network = self.info.container.as_deref().is_some_and(|container| {
+            let options = docker::options(container).unwrap_or_default();
+            Network::of(container, &options).is_ok_and(|network| network.own.is_some())
+        });
+        self.lifecycle = Some(Box::new(Supervised {
+            spec,
+            position,
+            sandbox: self.container.clone(),
+            is_in_group_network: !has_network,
+            status: LifecycleStatus::default(),
+            restart_at: None,
+            n_attempts: 0,
+            hook: None,
+            owes_signal: false,
+            waits_for: None,
+            is_unreported: true,
+            quiet_until: Some(now + FIRST_UPDATE_DELAY),
+            is_lost: false,
+        }));
+    }
+
+    pub(in super::super) const fn has_lifecycle(&self) -> bool {
+        self.lifecycle.is_some()
+    }
+
+    pub(in super::super) fn supervised_group(&self) -> Option<GroupKey> {
+        let (number, _) = self.place_in_group()?;
+        Some(((self.framework.clone(), self.executor()?.clone()), number))
+    }
+
+    /// The number of its group, and its index there.
+    pub(in super::super) fn place_in_group(&self) -> Option<(u64, u32)> {
+        match (&self.host, &self.lifecycle) {
+            (Host::Group { group, .. }, Some(own)) => Some((*group, own.position)),
+            _ => None,
+        }
+    }
+
+    /// The container that names its sandbox.
+    pub(in super::super) fn sandbox_container(&self) -> &ContainerId {
+        (self.lifecycle.as_ref()).map_or(&self.container, |own| &own.sandbox)
+    }
+
+    pub(in super::super) fn stage(&self) -> Stage {
+        (self.lifecycle.as_ref()).map_or(Stage::Main, |own| own.spec.stage)
+    }
+
+    fn shown_phase(&self) -> Option<Shown> {
+        Some(self.lifecycle.as_ref()?.status.phase())
+    }
+
+    /// It has no container at the moment.
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.shown_phase(), Some(Shown::Waiting | Shown::Backoff))
+    }
+
+    /// Whether it has had a container.
+    pub(super) fn was_attempted(&self) -> bool {
+        self.shown_phase()
+            .is_some_and(|phase| phase != Shown::Waiting)
+    }
+
+    pub(super) fn has_reported(&self) -> bool {
+        (self.lifecycle.as_ref()).is_some_and(|own| own.status.sequence > 0)
+    }
+
+    /// It starts as soon as the earlier tasks of its group allow.
+    pub(in super::super) fn is_waiting(&self) -> bool {
+        self.shown_phase() == Some(Shown::Waiting) && !self.is_leaving()
+    }
+
+    pub(in super::super) fn is_due_to_restart(&self) -> bool {
+        let is_due =
+            |own: &Supervised| own.status.phase() == Shown::Backoff && own.restart_at.is_none();
+        self.lifecycle.as_deref().is_some_and(is_due) && !self.is_leaving()
+    }
+
+    /// It will not be started again, whatever its restart policy.
+    pub(in super::super) fn is_leaving(&self) -> bool {
+        let is_killed = match self.phase {
+            Phase::Starting { killed } => killed.is_some(),
+            Phase::Killing { why, .. } => why != super::Why::ProbeFailed,
+            Phase::Running { .. } | Phase::Hosted => false,
+            Phase::Ended => true,
+        };
+        is_killed || self.forgotten || self.lifecycle.as_ref().is_some_and(|own| own.is_lost)
+    }
+
+    pub(in super::super) fn blocks_later_tasks(&self) -> bool {
+        let has_started = (self.lifecycle.as_ref()).is_some_and(|own| own.status.started());
+        match self.stage() {
+            Stage::Main => false,
+            Stage::Init => true,
+            Stage::Sidecar => !has_started || self.is_leaving(),
+        }
+    }
+
+    /// Whether its failure or kill takes the rest of its group along.
+    pub(in super::super) fn ends_its_group(&self) -> bool {
+        (self.lifecycle.as_ref()).is_none_or(|own| !own.spec.is_independent && !own.is_lost)
+    }
+
+    pub(in super::super) const fn address(&self) -> Option<IpAddr> {
+        self.address
+    }
+
+    /// The address of its group's network, if it runs there now.
+    pub(in super::super) fn group_address(&self) -> Option<IpAddr> {
+        let is_there = self.lifecycle.as_ref()?.is_in_group_network && self.is_running();
+        self.address.filter(|_| is_there && !self.recovering)
+    }
+
+    pub(in super::super) fn learn_group_address(&mut self, address: IpAddr) {
+        if let Some(own) = &mut self.lifecycle
+            && own.is_in_group_network
+            && self.address != Some(address)
+            && matches!(self.phase, Phase::Starting { .. })
+        {
+            self.address = Some(address);
+            own.is_unreported = true;
+        }
+    }
+
+    /// The next update carries it.
+    pub(in super::super) fn set_image_id(&mut self, image_id: String) {
+        if let Some(own) = &mut self.lifecycle {
+            own.status.image_id = Some(image_id);
+        }
+    }
+}

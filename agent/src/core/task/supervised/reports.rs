@@ -1,0 +1,168 @@
+//! The status updates and checkpoint records of a task with a lifecycle.
+
+use allotment_proto::allot::lifecycle_status::{Phase as Shown, Run};
+use allotment_proto::allot::{LifecycleStatus, TaskProgress};
+use allotment_proto::mesos::TaskState;
+use allotment_proto::mesos::task_status::Reason;
+use allotment_types::Timestamp;
+
+use super::super::super::random::Random;
+use super::super::super::sandbox::ContainerId;
+use super::super::{Task, Verdict};
+use super::Supervised;
+use super::probing::Hook;
+
+/// The longest text in a `LifecycleStatus`, in bytes.
+const TEXT_LEN_MAX: usize = 1024;
+
+pub(super) fn shortened(mut text: String) -> String {
+    while text.len() > TEXT_LEN_MAX {
+        text.pop();
+    }
+    text
+}
+
+impl Task {
+    /// Queues one update for all changes since the last. Returns whether there were any.
+    pub(in super::super::super) fn report(
+        &mut self,
+        now: Timestamp,
+        tells_killing: bool,
+        random: &mut Random,
+    ) -> bool {
+        let is_killing = tells_killing && self.is_killing() && self.is_leaving();
+        let own = self.lifecycle.as_mut();
+        let Some(own) = own.filter(|own| own.is_unreported && own.quiet_until.is_none()) else {
+            return false;
+        };
+        own.is_unreported = false;
+        own.status.sequence += 1;
+        let state = match own.status.run {
+            _ if is_killing || self.state == TaskState::TaskKilling => TaskState::TaskKilling,
+            Some(_) => TaskState::TaskRunning,
+            None => TaskState::TaskStarting,
+        };
+        let message = own.summary();
+        let mut status = self.status(now, state, random);
+        status.message = message;
+        // Each status is complete, so it replaces those that have not been sent yet.
+        while self.pending.len() > 1 && self.pending.back().is_some_and(|s| s.state() == state) {
+            self.pending.pop_back();
+        }
+        self.push(status);
+        true
+    }
+
+    /// Its launch is waiting for something. This is reported once the framework has caught up.
+    pub(in super::super) fn note_waiting(&mut self, message: String) {
+        if let Some(own) = &mut self.lifecycle
+            && own.status.phase() == Shown::Creating
+        {
+            own.waits_for = Some(message);
+            own.is_unreported |= self.pending.is_empty();
+        }
+    }
+
+    pub(in super::super) fn lifecycle_status(&self) -> Option<Box<LifecycleStatus>> {
+        Some(Box::new(self.lifecycle.as_ref()?.status.clone()))
+    }
+
+    /// Prepares its terminal update.
+    pub(in super::super) fn end_lifecycle(&mut self, verdict: &mut Verdict) {
+        let Some(own) = &mut self.lifecycle else {
+            return;
+        };
+        let status = &mut own.status;
+        let run = status.run.as_ref();
+        match (verdict.state, verdict.reason) {
+            (TaskState::TaskFailed, Some(Reason::TaskHealthCheckStatusUpdated)) => {
+                let why = run.and_then(|run| run.message.clone());
+                verdict.message = why.unwrap_or_else(|| verdict.message.clone());
+            }
+            (_, Some(Reason::TaskKilledDuringLaunch)) if run.is_some() => {
+                "Killed before its next restart".clone_into(&mut verdict.message);
+            }
+            _ => {}
+        }
+        status.set_phase(Shown::Ended);
+        status.backoff_seconds = None;
+        status.sequence += 1;
+        (own.hook, own.is_unreported) = (None, false);
+    }
+
+    /// The lifecycle's fields of a progress record.
+    pub(in super::super) fn lifecycle_progress(&self) -> TaskProgress {
+        let Some(own) = &self.lifecycle else {
+            return TaskProgress::default();
+        };
+        TaskProgress {
+            lifecycle: Some(own.status.clone()),
+            restart_at_ns: own.restart_at.map(Timestamp::as_nanos),
+            attempts: Some(own.n_attempts),
+            container_id: Some(self.container.as_str().to_owned()),
+            address: self.address.map(|address| address.to_string()),
+            hook: own.hook.map(|hook| hook.kind.into()),
+            owes_signal: own.owes_signal.then_some(true),
+            ..Default::default()
+        }
+    }
+
+    /// The inverse of [`Self::lifecycle_progress`]. A hook that was running is run again.
+    pub(in super::super::super) fn recover_lifecycle(
+        &mut self,
+        (position, progress): (u32, &TaskProgress),
+        is_lost: bool,
+    ) {
+        let long_ago = Timestamp::from_secs(0);
+        self.supervise(long_ago, position);
+        let Some(own) = &mut self.lifecycle else {
+            return;
+        };
+        own.status = progress.lifecycle.clone().unwrap_or_default();
+        own.restart_at = progress.restart_at_ns.map(Timestamp::from_nanos);
+        own.n_attempts = progress.attempts();
+        own.hook = progress.hook.map(|_| Hook::due(progress.hook(), long_ago));
+        own.owes_signal = progress.owes_signal();
+        own.is_unreported = self.state == TaskState::TaskStaging;
+        own.is_lost = is_lost;
+        if let Some(container) = ContainerId::parse(progress.container_id()) {
+            self.container = container;
+        }
+        self.address = progress.address().parse().ok();
+        self.recovering &= !self.is_idle();
+    }
+}
+
+impl Supervised {
+    /// The `message` of its status, which `allot task show` and `allot why` print.
+    fn summary(&self) -> Option<String> {
+        let status = &self.status;
+        let restarts = match status.restarts() {
+            0 => None,
+            1 => Some("Restarted once".to_owned()),
+            n => Some(format!("Restarted {n} times")),
+        };
+        let now = match status.phase() {
+            Shown::Waiting => Some("Waiting for earlier tasks of its group".to_owned()),
+            Shown::Creating => self.waits_for.clone(),
+            Shown::Running => status.probe_failure.clone().filter(|_| !status.ready()),
+            Shown::Backoff => {
+                let cause = status.launch_error.clone();
+                let cause = cause.or_else(|| status.run.as_ref().map(how_it_ended));
+                Some(format!(
+                    "Backing off for {} s before the next attempt: {}",
+                    status.backoff_seconds(),
+                    cause.unwrap_or_default()
+                ))
+            }
+            Shown::Ended => None,
+        };
+        let parts: Vec<String> = restarts.into_iter().chain(now).collect();
+        (!parts.is_empty()).then(|| parts.join(". "))
+    }
+}
+
+fn how_it_ended(run: &Run) -> String {
+    let exit = || super::super::verdict::exit_message("Command", &run.exit.unwrap_or_default());
+    run.message.clone().unwrap_or_else(exit)
+}

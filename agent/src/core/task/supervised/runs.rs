@@ -1,0 +1,191 @@
+//! The start and end of each attempt, and the decision to restart.
+
+use std::time::Duration;
+
+use allotment_proto::allot::LaunchStep;
+use allotment_proto::allot::lifecycle::{Restart, Stage};
+use allotment_proto::allot::lifecycle_status::{Phase as Shown, Run};
+use allotment_proto::mesos::TaskState;
+use allotment_types::Timestamp;
+
+use super::super::super::random::Random;
+use super::super::super::{ContainerId, Launch, Outcome, check};
+use super::super::{Phase, RELAUNCHES_MAX, Task, Verdict, Why};
+use super::Supervised;
+use super::reports::shortened;
+
+impl Task {
+    /// Leaves WAITING or BACKOFF.
+    pub(in super::super::super) fn begin_attempt(&mut self, random: &mut Random) {
+        let Some(own) = &mut self.lifecycle else {
+            return;
+        };
+        if own.status.phase() == Shown::Backoff {
+            self.container = ContainerId::from_random(random);
+        }
+        own.status.set_phase(Shown::Creating);
+        own.status.backoff_seconds = None;
+        own.is_unreported = true;
+        self.changed = true;
+    }
+
+    /// Points a launch that was planned for its sandbox at its current container.
+    pub(in super::super::super) fn adapt(&self, launch: &mut Launch) {
+        if let (Some(own), Some(attempt)) = (&self.lifecycle, &mut launch.attempt) {
+            launch.container = self.container.clone();
+            attempt.container = self.container.clone();
+            attempt.is_restart = own.status.run.is_some();
+            attempt.rotates_logs = attempt.is_restart && own.status.launch_error.is_none();
+        }
+    }
+
+    /// Its program runs.
+    pub(in super::super) fn begin_run(&mut self, now: Timestamp) {
+        if let Some(own) = &mut self.lifecycle {
+            own.begin_run(now);
+            own.begin_probing(now);
+            self.n_relaunches = 0;
+            self.changed = true;
+        }
+    }
+
+    /// How an idle task ends, if it must.
+    pub(in super::super::super) fn idle_outcome(&self) -> Option<Outcome> {
+        let own = self.lifecycle.as_ref()?;
+        (self.is_idle() && self.is_leaving()).then(|| match own.is_lost {
+            true => Outcome::Restarted {
+                message: "The agent restarted, and the task's group was lost".to_owned(),
+            },
+            false => Outcome::NotStarted {
+                step: LaunchStep::Other,
+                message: "Stopped while it waited".to_owned(),
+            },
+        })
+    }
+
+    /// Records the end of its container. Returns whether it gets another.
+    pub(in super::super::super) fn end_attempt(
+        &mut self,
+        now: Timestamp,
+        outcome: &Outcome,
+    ) -> bool {
+        if self.is_idle() {
+            return false;
+        }
+        let is_leaving = self.is_leaving();
+        let why = match self.phase {
+            Phase::Killing { why, .. } => Some((why, false)),
+            _ => None,
+        };
+        let Some(own) = &mut self.lifecycle else {
+            return false;
+        };
+        let verdict = Verdict::of("Command", why, outcome, TaskState::TaskGone);
+        let is_killed_early = matches!(self.phase, Phase::Starting { killed: Some(_) });
+        let has_exited = matches!(outcome, Outcome::Exited { .. });
+        if own.status.phase() == Shown::Creating && has_exited && !is_killed_early {
+            // It started and exited while no agent was listening.
+            own.begin_run(now);
+        }
+        let has_run = own.status.phase() == Shown::Running;
+        let is_interrupted =
+            !has_run && *outcome == Outcome::NeverBegun && self.n_relaunches < RELAUNCHES_MAX;
+        if has_run {
+            own.end_run(now, outcome, (why.map(|(why, _)| why), &verdict));
+        } else if is_interrupted {
+            self.n_relaunches += 1;
+        } else if !is_leaving {
+            own.fail_launch(outcome, &verdict);
+        }
+        // The sandbox stays, so another run would exceed its disk limit again.
+        let is_final = matches!(
+            outcome,
+            Outcome::Restarted { .. } | Outcome::Exited { disk: Some(_), .. }
+        );
+        let restarts = match (own.spec.restart, verdict.state == TaskState::TaskFinished) {
+            _ if is_leaving || is_final => false,
+            _ if is_interrupted || !has_run && own.spec.retries_launch => true,
+            (Restart::Never, _) | (Restart::OnFailure, true) => false,
+            (Restart::Always, true) => own.spec.stage != Stage::Init,
+            (Restart::OnFailure | Restart::Always, false) => true,
+        };
+        if restarts {
+            own.back_off(now, is_interrupted);
+            self.phase = Phase::Starting { killed: None };
+            self.checks = check::checks(&self.info).unwrap_or_default();
+            (self.healthy, self.recovering, self.changed) = (None, false, true);
+        }
+        restarts
+    }
+}
+
+impl Supervised {
+    fn begin_run(&mut self, now: Timestamp) {
+        let status = &mut self.status;
+        let run = Run {
+            started_at: now.as_secs_f64(),
+            ..Run::default()
+        };
+        match status.run.replace(run) {
+            Some(previous) => {
+                status.previous_run = Some(previous);
+                status.restarts = Some(status.restarts().saturating_add(1));
+            }
+            // Failed pulls do not delay the first restart.
+            None => self.n_attempts = 0,
+        }
+        status.set_phase(Shown::Running);
+        (status.launch_error, status.failed_step) = (None, None);
+        status.probe_failure = None;
+        (self.waits_for, self.quiet_until, self.is_unreported) = (None, None, true);
+    }
+
+    fn end_run(
+        &mut self,
+        now: Timestamp,
+        outcome: &Outcome,
+        (why, verdict): (Option<Why>, &Verdict),
+    ) {
+        let status = &mut self.status;
+        (status.started, status.ready) = (None, None);
+        (self.hook, self.owes_signal) = (None, false);
+        let run = status.run.get_or_insert_default();
+        run.finished_at = Some(now.as_secs_f64());
+        if let Outcome::Exited { exit, memory, .. } = outcome {
+            run.exit = Some(*exit);
+            let has_failed = verdict.state != TaskState::TaskFinished;
+            run.out_of_memory = (memory.is_some() && has_failed).then_some(true);
+        }
+        run.message = match why {
+            Some(Why::ProbeFailed) => status.probe_failure.clone(),
+            None if verdict.reason.is_none() => None,
+            _ => Some(shortened(verdict.message.clone())),
+        };
+        if self.spec.is_stable(now.as_secs_f64() - run.started_at) {
+            self.n_attempts = 0;
+        }
+    }
+
+    fn fail_launch(&mut self, outcome: &Outcome, verdict: &Verdict) {
+        self.status.launch_error = Some(shortened(verdict.message.clone()));
+        self.status.set_failed_step(match outcome {
+            Outcome::NotStarted { step, .. } => *step,
+            _ => LaunchStep::Other,
+        });
+        // What failed a moment ago would fail again now.
+        self.n_attempts = self.n_attempts.max(1);
+    }
+
+    /// An attempt that the agent or its launcher interrupted is repeated at once, and not counted.
+    fn back_off(&mut self, now: Timestamp, is_interrupted: bool) {
+        let mut delay = Duration::ZERO;
+        if !is_interrupted {
+            delay = self.spec.delay(self.n_attempts);
+            self.n_attempts = self.n_attempts.saturating_add(1);
+        }
+        self.restart_at = (!delay.is_zero()).then(|| now + delay);
+        self.status.set_phase(Shown::Backoff);
+        self.status.backoff_seconds = Some(delay.as_secs_f64());
+        (self.waits_for, self.quiet_until, self.is_unreported) = (None, None, true);
+    }
+}

@@ -1,0 +1,172 @@
+//! The network actions of lifecycle probes and hooks: TCP, HTTP with headers, and gRPC.
+
+use std::fs::File;
+use std::future::{Ready, ready};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::task::{Context, Poll};
+
+use bytes::{BufMut, Bytes};
+use http::header::{ACCEPT, CONTENT_TYPE, HOST, TE, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Uri};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper_util::rt::TokioIo;
+use nix::sched::{CloneFlags, setns};
+use prost::Message;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::oneshot;
+use tonic::codegen::Service;
+use tonic::transport::Endpoint;
+
+use super::probe::{UNREACHABLE, connect, connect_failed, handshake};
+use crate::containerizer::supervisor::handle::Reached;
+use crate::core::{Exchange, Probed, Request};
+use allotment_security::http::{Body, ask};
+
+/// A health response has a few bytes.
+const GRPC_RESPONSE_MAX: usize = 4096;
+/// A gRPC message follows a compression flag and its length.
+const GRPC_PREFIX_LEN: usize = 5;
+
+/// Where a task's ports are.
+#[derive(Debug)]
+pub(super) struct Target {
+    /// `None`: the agent has no route to them.
+    pub(super) reached: Option<Reached>,
+    /// The first process of its container.
+    pub(super) init: Option<i32>,
+    /// The address in its statuses.
+    pub(super) address: Option<IpAddr>,
+}
+
+pub(super) async fn send(request: Request, target: Target) -> Probed {
+    let stream = match open(&request, &target).await {
+        Ok(stream) => stream,
+        Err(probed) => return probed,
+    };
+    let host = stream.peer_addr().map(|peer| peer.to_string());
+    let host = host.unwrap_or_else(|_| "localhost".to_owned());
+    let answered = match request.exchange {
+        Exchange::Tcp => Ok(Probed::Connected),
+        Exchange::Http { tls, path, headers } => get(stream, tls, (&host, &path), headers).await,
+        Exchange::Grpc(service) => check_health(stream, &host, service).await,
+    };
+    answered.unwrap_or_else(Probed::Failed)
+}
+
+async fn open(request: &Request, target: &Target) -> Result<TcpStream, Probed> {
+    let at = match (target.reached, request.on_loopback, target.init) {
+        (None | Some(Reached::At(_)), true, Some(init)) => {
+            let socket = socket_beside(init).await.map_err(|error| {
+                Probed::NotMade(format!("cannot enter the task's network: {error}"))
+            })?;
+            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, request.port));
+            return socket.connect(address).await.map_err(connect_failed);
+        }
+        (Some(Reached::Here), false, _) => target.address.map_or(Reached::Here, Reached::At),
+        (Some(at), ..) => at,
+        (None, ..) => return Err(Probed::Failed(UNREACHABLE.to_owned())),
+    };
+    connect(at, false, request.port).await
+}
+
+/// A socket in the network namespace of a process. The thread that enters it ends afterwards.
+async fn socket_beside(pid: i32) -> io::Result<TcpSocket> {
+    let (done, socket) = oneshot::channel();
+    let open = move || {
+        let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
+        setns(namespace, CloneFlags::CLONE_NEWNET)?;
+        TcpSocket::new_v4()
+    };
+    let thread = std::thread::Builder::new().name("allot-probe".to_owned());
+    thread.spawn(move || drop(done.send(open())))?;
+    socket.await.map_err(io::Error::other)?
+}
+
+async fn get(
+    stream: TcpStream,
+    tls: bool,
+    (host, path): (&str, &str),
+    headers: HeaderMap,
+) -> Result<Probed, String> {
+    let request = http::Request::get(path)
+        .header(HOST, host)
+        .header(USER_AGENT, "allotment-agent")
+        .header(ACCEPT, "*/*");
+    let mut request = request.body(Body::empty()).map_err(text)?;
+    request.headers_mut().extend(headers);
+    let response = match tls {
+        true => ask(Box::pin(handshake(stream).await?), request).await,
+        false => ask(Box::pin(stream), request).await,
+    };
+    Ok(Probed::Http(response.map_err(text)?.status().as_u16()))
+}
+
+#[derive(Message)]
+struct HealthCheckRequest {
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+#[derive(Message)]
+struct HealthCheckResponse {
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
+
+/// Calls `grpc.health.v1.Health/Check`.
+async fn check_health(stream: TcpStream, host: &str, service: String) -> Result<Probed, String> {
+    let message = HealthCheckRequest { service }.encode_to_vec();
+    let mut frame = vec![0];
+    frame.put_u32(u32::try_from(message.len()).map_err(text)?);
+    frame.extend(message);
+    let request = http::Request::post(format!("http://{host}/grpc.health.v1.Health/Check"))
+        .header(CONTENT_TYPE, "application/grpc")
+        .header(TE, "trailers")
+        .body(tonic::body::Body::new(Full::new(Bytes::from(frame))))
+        .map_err(text)?;
+    let no_grpc = |error| format!("the server does not answer gRPC without TLS: {error}");
+    let endpoint = Endpoint::from_shared(format!("http://{host}")).map_err(text)?;
+    let connected = endpoint.connect_with_connector(Connected(Some(stream)));
+    let mut channel = connected.await.map_err(no_grpc)?;
+    let is_ready = std::future::poll_fn(|context| channel.poll_ready(context));
+    is_ready.await.map_err(no_grpc)?;
+    let (head, body) = channel.call(request).await.map_err(no_grpc)?.into_parts();
+    let body = Limited::new(body, GRPC_RESPONSE_MAX).collect().await;
+    let body = body.map_err(text)?;
+    let code = body.trailers().unwrap_or(&head.headers).get("grpc-status");
+    let code = code.map(HeaderValue::as_bytes);
+    let code = code.map_or(tonic::Code::Unknown, tonic::Code::from_bytes);
+    if code != tonic::Code::Ok {
+        return Err(format!("the gRPC status was {code:?}"));
+    }
+    let frame = body.to_bytes();
+    let message = frame.get(GRPC_PREFIX_LEN..).unwrap_or_default();
+    match HealthCheckResponse::decode(message).map_err(text)?.status {
+        1 => Ok(Probed::Connected),
+        2 => Err("the service is NOT_SERVING".to_owned()),
+        other => Err(format!("the serving status was {other}, not SERVING")),
+    }
+}
+
+/// A connector that yields one established connection.
+struct Connected(Option<TcpStream>);
+
+impl Service<Uri> for Connected {
+    type Response = TokioIo<TcpStream>;
+    type Error = io::Error;
+    type Future = Ready<io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        let stream = self.0.take().map(TokioIo::new);
+        ready(stream.ok_or_else(|| io::ErrorKind::ConnectionReset.into()))
+    }
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}

@@ -1,0 +1,55 @@
+//! Where the fields of `groups.proto` may appear. The agent validates their contents.
+
+use allotment_proto::allot::lifecycle::Stage;
+use allotment_proto::mesos::{self, agent_info::Feature};
+
+use crate::core::agents::agent::Agent;
+
+/// What a container belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Owner {
+    /// A task in a group of the default executor.
+    GroupTask,
+    DefaultExecutor,
+    Other,
+}
+
+/// An error is a clause that begins with the field's path.
+pub(super) fn check(
+    agent: &Agent,
+    container: Option<&mesos::ContainerInfo>,
+    owner: Owner,
+) -> Result<(), String> {
+    const TASKS: &str = "the tasks of a LAUNCH_GROUP with an executor of type DEFAULT";
+    let Some(own) = container else {
+        return Ok(());
+    };
+    let of_tasks = (Owner::GroupTask, TASKS);
+    let of_executor = (Owner::DefaultExecutor, "an executor of type DEFAULT");
+    for (field, is_set, (allowed, place)) in [
+        ("lifecycle", own.lifecycle.is_some(), of_tasks),
+        ("shared_mounts", !own.shared_mounts.is_empty(), of_tasks),
+        ("shared_volumes", own.shared_volumes.is_some(), of_executor),
+        ("pull_config", own.pull_config.is_some(), (owner, "")),
+    ] {
+        if is_set && owner != allowed {
+            return Err(format!(
+                "`container.{field}` applies only to {place}; omit it"
+            ));
+        }
+        if is_set && !agent.info.features().any(|own| own == Feature::Groups) {
+            return Err(format!(
+                "`container.{field}` is not supported by agent {}; upgrade it, or use an offer \
+                 whose attribute `allot.features` has the word `groups`",
+                agent.id
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Such a task may borrow the resources of its group.
+pub(super) fn is_init(info: &mesos::TaskInfo) -> bool {
+    let lifecycle = info.container.as_ref().and_then(|c| c.lifecycle.as_ref());
+    lifecycle.is_some_and(|own| own.stage() == Stage::Init)
+}
