@@ -76,6 +76,8 @@ pub struct RunOptions {
     pub tmpfs: Vec<(String, String)>,
     /// The container's host name.
     pub hostname: Option<String>,
+    /// The domain of that name, for `/etc/hosts`.
+    pub domainname: Option<String>,
     /// The name of a network.
     pub network: Option<String>,
     /// Names for `/etc/hosts`, each with an address or [`HOST_GATEWAY`].
@@ -142,6 +144,10 @@ impl RunOptions {
             "read-only" => self.read_only = flag(value)?,
             "tmpfs" => self.tmpfs.push(tmpfs(value)?),
             "hostname" | "h" => self.hostname = Some(hostname(value)?),
+            "domainname" if value.len() <= 253 && is_word(value) => self.domainname = Some(own()),
+            "domainname" => {
+                return Err("a domain has 1 to 253 letters, digits and `_.-`".to_owned());
+            }
             "network" | "net" if value.starts_with("container:") => {
                 return Err("only containers of one pod can share a network".to_owned());
             }
@@ -475,6 +481,7 @@ mod tests {
             ("env", "HOME", "`=`"),
             ("dns", "ns.example", "not an IP address"),
             ("add-host", "a\nb:10.0.0.1", "NAME:ADDRESS"),
+            ("domainname", "a b", "253"),
             ("shm-size", "much", "64m"),
             ("ipc", "container:web", "private"),
             ("net", "container:web", "pod"),

@@ -14,6 +14,7 @@ use super::docker;
 use super::external;
 pub use super::external::External;
 use super::oversubscription::requests_revocable_cpus;
+use super::shared::SharedPart;
 use crate::isolation::Isolator;
 
 /// The longest secret, in bytes.
@@ -82,6 +83,9 @@ pub struct Confinement {
     /// A limit on processes and threads; the agent's applies if it is lower.
     #[prost(uint64, optional, tag = "17")]
     pub pids_limit: Option<u64>,
+    /// It has the IPC namespace and `/dev/shm` of its group.
+    #[prost(bool, tag = "40")]
+    pub shares_ipc: bool,
     /// Its cpus are revocable, so it runs at idle priority.
     #[prost(bool, tag = "50")]
     pub revocable: bool,
@@ -125,7 +129,7 @@ pub struct Volume {
     #[prost(bool, tag = "10")]
     pub populate: bool,
     /// Where it comes from.
-    #[prost(oneof = "Source", tags = "3, 4, 5, 6, 7, 8, 9, 11")]
+    #[prost(oneof = "Source", tags = "3, 4, 5, 6, 7, 8, 9, 11, 12")]
     pub source: Option<Source>,
 }
 
@@ -158,6 +162,9 @@ pub enum Source {
     /// A volume of a plugin. The supervisor replaces it with the path that the plugin mounts it at.
     #[prost(message, tag = "11")]
     External(External),
+    /// A shared volume of its executor. The supervisor opens it for the launcher.
+    #[prost(message, tag = "12")]
+    Shared(SharedPart),
 }
 
 /// Where a task's container stands.
@@ -234,6 +241,10 @@ impl Confinement {
             wishes.push(("a private /dev/shm", Isolator::NamespacesIpc));
             wishes.push(("a private /dev/shm", Isolator::FilesystemLinux));
         }
+        if self.shares_ipc {
+            wishes.push(("its group's IPC namespace", Isolator::NamespacesIpc));
+            wishes.push(("its group's /dev/shm", Isolator::FilesystemLinux));
+        }
         for volume in &self.volumes {
             wishes.push(match volume.source {
                 Some(Source::Host(_)) => ("a host path volume", Isolator::VolumeHostPath),
@@ -247,6 +258,7 @@ impl Confinement {
                 ),
                 Some(Source::External(_)) => ("an external volume", Isolator::VolumeSandboxPath),
                 Some(Source::Secret(_)) => ("a secret as a file", Isolator::FilesystemLinux),
+                Some(Source::Shared(_)) => ("a shared volume", Isolator::FilesystemLinux),
                 None => continue,
             });
         }
@@ -320,6 +332,7 @@ impl Confinement {
                 added.populate = is_dockers && container.docker.is_some();
             }
         }
+        self.read_shared(container, standing)?;
         if let Some(linux) = &container.linux_info {
             self.read_linux(linux, standing)?;
         }
@@ -335,6 +348,30 @@ impl Confinement {
         let rlimits = container.rlimit_info.iter().flat_map(|info| &info.rlimits);
         for limit in rlimits {
             self.rlimits.push(rlimit(limit)?);
+        }
+        Ok(())
+    }
+
+    fn read_shared(
+        &mut self,
+        container: &mesos::ContainerInfo,
+        standing: Standing,
+    ) -> Result<(), String> {
+        if container.shared_volumes.is_some() {
+            return Err("`shared_volumes`; set them on a default executor instead".to_owned());
+        }
+        for mount in &container.shared_mounts {
+            if standing == Standing::Alone {
+                return Err(
+                    "`shared_mounts`; launch it in a group of the default executor".to_owned(),
+                );
+            }
+            let mode = match mount.read_only() {
+                true => mesos::volume::Mode::Ro,
+                false => mesos::volume::Mode::Rw,
+            };
+            let source = Source::Shared(SharedPart::of(mount)?);
+            self.add_volume(&mount.container_path, mode, source)?;
         }
         Ok(())
     }

@@ -25,10 +25,14 @@ pub struct Network {
     pub ports: Vec<PortMapping>,
     /// Its host name; `None`: the machine's, or with a network of its own a short one.
     pub hostname: Option<String>,
+    /// The domain of its host name, for `/etc/hosts`.
+    pub domainname: Option<String>,
     /// Further names and addresses for `/etc/hosts`.
     pub hosts: Vec<(String, String)>,
     /// Whom it asks for addresses, where it does not ask those of its network.
     pub dns: Dns,
+    /// The host's search domains follow those of `dns`, which otherwise replace them.
+    pub keeps_search: bool,
     /// For plugins.
     pub labels: BTreeMap<String, String>,
     /// Its search domains, and the team to which it is closed.
@@ -105,6 +109,8 @@ impl Network {
             resolves_names: false,
             ports,
             hostname,
+            domainname: options.domainname.clone(),
+            keeps_search: container.lifecycle.is_some(),
             hosts: options.hosts.clone(),
             dns: Dns {
                 servers: options.dns_servers.clone(),
@@ -156,8 +162,25 @@ impl Network {
         };
         self.resolves_names = self.own == Some(Kind::Bridge)
             || task.discovery.is_some()
-            || !self.scope.search.is_empty();
+            || !self.scope.search.is_empty()
+            || self.keeps_search && !self.dns.search.is_empty();
         Ok(())
+    }
+
+    /// Whether a default executor has a network of its own for its tasks.
+    pub(super) fn is_shared_by(executor: &mesos::ExecutorInfo) -> bool {
+        let container = executor.container.as_ref();
+        let network = container.and_then(|own| Self::of(own, &Options::default()).ok());
+        network.is_some_and(|network| network.own.is_some())
+    }
+
+    /// Moves a task into its executor's network. It keeps its own names and resolver settings.
+    pub(super) fn enter(&mut self, shared: &Self) {
+        let own = std::mem::replace(self, shared.clone());
+        self.hostname = own.hostname.or_else(|| self.hostname.take());
+        (self.domainname, self.hosts) = (own.domainname, own.hosts);
+        (self.dns, self.scope) = (own.dns, own.scope);
+        (self.resolves_names, self.keeps_search) = (true, true);
     }
 
     /// Whether every port that leads to it is the task's.

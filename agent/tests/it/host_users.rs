@@ -3,6 +3,7 @@
 mod devices;
 mod docker;
 mod external;
+mod group_volumes;
 mod path_images;
 mod shared;
 

@@ -441,6 +441,7 @@ impl RealAgent {
                 | Effect::CloseExecutor { .. }
                 | Effect::AnswerNested { .. }
                 | Effect::RemoveNestedSandbox { .. }
+                | Effect::Shared { .. }
                 | Effect::Warn(_)
                 | Effect::Stopped => {}
             }

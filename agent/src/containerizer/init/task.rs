@@ -48,6 +48,8 @@ pub(in super::super) struct Init {
     pub(in super::super) user_namespace: Option<UserNamespace>,
     /// The network that it enters; `None`: the launcher's.
     pub(in super::super) network: Option<OwnedFd>,
+    /// The IPC namespace of its group, which it enters.
+    pub(in super::super) ipc: Option<OwnedFd>,
     /// What the container calls its machine, if not as that does itself.
     pub(in super::super) hostname: Option<String>,
     /// What its program alone gets to end kindly; `None`: all that runs there gets SIGTERM.
@@ -154,6 +156,9 @@ impl Init {
         let failed = |errno| (Stage::Network, errno);
         if let Some(network) = self.network.take() {
             setns(network, CloneFlags::CLONE_NEWNET).map_err(failed)?;
+        }
+        if let Some(ipc) = self.ipc.take() {
+            setns(ipc, CloneFlags::CLONE_NEWIPC).map_err(|errno| (Stage::Enter, errno))?;
         }
         if let Some(name) = &self.hostname {
             sethostname(name).map_err(failed)?;

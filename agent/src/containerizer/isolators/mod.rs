@@ -16,6 +16,7 @@
 //! - [`id_mapped`]: the user namespace of an image; [`masks`]: what it hides of `/proc` and `/sys`.
 //! - For an image: [`cgroup_view`] is its `/sys/fs/cgroup`, [`populate`] fills its empty volumes,
 //!   [`tmpfs`] mounts its in-memory file systems, and [`hooks`] runs the hooks of its GPUs.
+//! - [`shared`]: the volumes and the IPC namespace of a task's group.
 //! - `resize`: what of it changes while a container runs.
 //! - [`rootless`]: images, networks and names where the agent is not root.
 //!
@@ -50,6 +51,7 @@ mod root;
 mod rootless;
 mod seccomp;
 mod secret;
+mod shared;
 mod spares;
 mod spec;
 mod tmpfs;
@@ -58,6 +60,7 @@ mod volumes;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::os::fd::OwnedFd;
 
 use nix::unistd::geteuid;
 
@@ -200,6 +203,7 @@ impl Isolators {
     pub(super) fn prepare(
         &mut self,
         launch: &Launch,
+        shared: Vec<OwnedFd>,
     ) -> Result<(IsolationSpec, Option<Group>), String> {
         let mut spec = IsolationSpec::of(launch);
         self.rootless(launch)?
@@ -208,6 +212,7 @@ impl Isolators {
             isolator.isolate(launch, &mut spec)?;
         }
         self.refuse_what_nobody_gives(launch)?;
+        shared::add(launch, shared, &mut spec)?;
         let is_out_of_reach = spares::are_out_of_reach(&spec);
         let group = (self.host.cgroups).create(&launch.name, &spec, is_out_of_reach)?;
         if let Some(mounts) = &mut spec.mounts {

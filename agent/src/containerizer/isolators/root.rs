@@ -393,7 +393,13 @@ pub(super) fn take_again(opened: &OwnedFd) -> Result<OwnedFd, Errno> {
     let path = fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd())).map_err(number)?;
     let mut how = OpenOptions::new();
     let place = how.read(true).custom_flags(nix::libc::O_PATH).open(path);
-    sys::clone_tree(place.map_err(number)?.as_fd())
+    let place = place.map_err(number)?;
+    // A running container may have put a link in the path's place.
+    let (before, now) = (fstat(opened)?, fstat(&place)?);
+    if (before.st_dev, before.st_ino) != (now.st_dev, now.st_ino) {
+        return Err(Errno::ESTALE);
+    }
+    sys::clone_tree(place.as_fd())
 }
 
 /// Makes a folder with those above it, through whatever links there are.
@@ -402,7 +408,14 @@ pub(super) fn make_dir(path: &Path) -> Result<(), Errno> {
         Err(_) if is_dangling(path) => fs::remove_file(path)
             .and_then(|()| fs::create_dir(path))
             .map_err(number),
-        other => other.map_err(number),
+        // Such as `/var/run`, in an image without `/run`.
+        Err(error) => {
+            let link = path.ancestors().find(|above| is_dangling(above));
+            let target = link.and_then(|link| Some(link.parent()?.join(link.read_link().ok()?)));
+            let made = fs::create_dir_all(target.ok_or_else(|| number(error))?);
+            made.and_then(|()| fs::create_dir_all(path)).map_err(number)
+        }
+        Ok(()) => Ok(()),
     }
 }
 

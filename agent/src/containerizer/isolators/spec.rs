@@ -32,6 +32,8 @@ pub(in super::super) struct IsolationSpec {
     pub(in super::super) user_namespace: Option<UserNamespace>,
     /// The user namespace that its task enters, for an image whose host user is not root.
     pub(in super::super) id_mapped: Option<OwnedFd>,
+    /// The IPC namespace of its group.
+    pub(in super::super) ipc: Option<OwnedFd>,
 }
 
 impl IsolationSpec {
@@ -55,6 +57,7 @@ impl Default for IsolationSpec {
             hardening: Hardening::default(),
             user_namespace: None,
             id_mapped: None,
+            ipc: None,
         }
     }
 }

@@ -53,7 +53,7 @@ impl Volumes {
             Some(
                 Source::Secret(_) | Source::Named(_) | Source::Driver(_) | Source::External(_),
             ) => self.isolator == Isolator::VolumeSandboxPath,
-            None => false,
+            Some(Source::Shared(_)) | None => false,
         }
     }
 
@@ -86,34 +86,8 @@ impl Volumes {
         let Some(mounts) = &mut spec.mounts else {
             return link(volume, sandbox.as_fd(), &path, owner);
         };
-        let target = Path::new(&volume.container_path);
-        let target = if target.is_absolute() && launch.root.is_some() {
-            Target::Image(target.to_owned())
-        } else if target.is_absolute() {
-            check_machine_target(target)?;
-            Target::Machine(target.to_owned())
-        } else {
-            let directory = !is_secret && is_directory(source.as_fd());
-            make_below(sandbox.as_fd(), target, directory, owner).map_err(|errno| {
-                format!(
-                    "cannot create the mount point for the volume at {}: {}",
-                    target.display(),
-                    errno.desc()
-                )
-            })?;
-            Target::Sandbox {
-                sandbox: match &launch.root {
-                    Some(_) => PathBuf::from(SANDBOX),
-                    None => sandbox_path,
-                },
-                path: target.to_owned(),
-            }
-        };
-        let refuses = if volume.read_only {
-            Refuses::WritesAndPowers
-        } else {
-            Refuses::Powers
-        };
+        let target = target_of(launch, volume, !is_secret && is_directory(source.as_fd()))?;
+        let refuses = refusals(volume);
         let populate = volume.populate.then(|| source.try_clone()).transpose();
         let populate = populate.map_err(|error| format!("{}: {error}", path.display()))?;
         let tree = if is_secret || taken_inside {
@@ -180,9 +154,10 @@ impl Volumes {
                 })?;
                 Ok((opened, path.into()))
             }
-            Some(Source::Secret(_) | Source::Named(_) | Source::External(_)) | None => {
-                Err("a volume has no source".to_owned())
-            }
+            Some(
+                Source::Secret(_) | Source::Named(_) | Source::External(_) | Source::Shared(_),
+            )
+            | None => Err("a volume has no source".to_owned()),
         }
     }
 
@@ -281,8 +256,49 @@ impl Isolate for Volumes {
     }
 }
 
+/// Where a volume goes. A mount point in the sandbox is created, as a `directory` or else a file.
+pub(super) fn target_of(
+    launch: &Launch,
+    volume: &Volume,
+    directory: bool,
+) -> Result<Target, String> {
+    let target = Path::new(&volume.container_path);
+    if target.is_absolute() && launch.root.is_some() {
+        return Ok(Target::Image(target.to_owned()));
+    }
+    if target.is_absolute() {
+        check_machine_target(target)?;
+        return Ok(Target::Machine(target.to_owned()));
+    }
+    let sandbox = bytes_to_path(&launch.directory);
+    let made = folder(&sandbox)
+        .and_then(|sandbox| make_below(sandbox.as_fd(), target, directory, Owner::of(launch)));
+    made.map_err(|errno| {
+        format!(
+            "cannot create the mount point for the volume at {}: {}",
+            target.display(),
+            errno.desc()
+        )
+    })?;
+    Ok(Target::Sandbox {
+        sandbox: match &launch.root {
+            Some(_) => PathBuf::from(SANDBOX),
+            None => sandbox,
+        },
+        path: target.to_owned(),
+    })
+}
+
+pub(super) const fn refusals(volume: &Volume) -> Refuses {
+    if volume.read_only {
+        Refuses::WritesAndPowers
+    } else {
+        Refuses::Powers
+    }
+}
+
 impl Target {
-    fn depth(&self) -> usize {
+    pub(super) fn depth(&self) -> usize {
         match self {
             Self::Sandbox { path, .. } | Self::Machine(path) | Self::Image(path) => {
                 path.components().count()
@@ -483,6 +499,10 @@ fn link(
             _ => return Err(Errno::EINVAL),
         };
         let parent = make_below(sandbox, parent, true, owner)?;
+        // An earlier run of a restarted task has made it.
+        if nix::fcntl::readlinkat(&parent, Path::new(name)).is_ok_and(|to| source == to) {
+            return Ok(());
+        }
         nix::unistd::symlinkat(source, &parent, Path::new(name))?;
         owner.take(parent.as_fd(), Path::new(name))
     })();

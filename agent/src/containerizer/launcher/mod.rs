@@ -261,7 +261,8 @@ impl Launcher {
         if !flags.intersects(EpollFlags::EPOLLIN | EpollFlags::EPOLLHUP | EpollFlags::EPOLLERR) {
             return;
         }
-        let mut control = nix::cmsg_space!([RawFd; 3]);
+        // A container's volumes, its network and IPC namespaces, and its `/dev/shm`.
+        let mut control = nix::cmsg_space!([RawFd; allotment_images::run_options::VOLUMES_MAX + 3]);
         let mut parts = [IoSliceMut::new(&mut self.buffer)];
         let received = recvmsg::<()>(
             self.socket.as_raw_fd(),

@@ -49,6 +49,7 @@ impl Kind {
         let terminal = launch.confinement.as_ref().and_then(|c| c.terminal);
         let own = launch.network
             || launch.hostname.is_some()
+            || launch.n_shared > 0
             || launch.stop_signal > 0
             || launch.rootless.is_some();
         if terminal.is_some() || launch.pod.is_some() || own {

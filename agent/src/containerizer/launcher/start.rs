@@ -44,6 +44,9 @@ impl Launcher {
             ),
             false => None,
         };
+        let shared = (0..launch.n_shared).map(|_| self.sessions.passed());
+        let shared: Option<Vec<OwnedFd>> = shared.collect();
+        let shared = shared.ok_or("the launcher did not receive the container's shared volumes")?;
         // Who is beside another shares its processes only as long as that is.
         let shared_pid = match beside {
             Some(_) => None,
@@ -55,7 +58,7 @@ impl Launcher {
             .map_err(|error| format!("cannot record the container in the journal: {error}"))?;
         let begun = match beside {
             Some(beside) => self.begin_beside(&launch, uuid, beside),
-            None => self.begin(&launch, uuid, network),
+            None => self.begin(&launch, uuid, (network, shared)),
         };
         let Begun {
             init,
@@ -113,9 +116,9 @@ impl Launcher {
         &mut self,
         launch: &Launch,
         uuid: u128,
-        network: Option<OwnedFd>,
+        (network, shared): (Option<OwnedFd>, Vec<OwnedFd>),
     ) -> Result<Begun, String> {
-        let (isolation, mut group) = self.isolators.prepare(launch)?;
+        let (isolation, mut group) = self.isolators.prepare(launch, shared)?;
         match self.begin_behind(launch, uuid, (isolation, network), group.as_ref()) {
             Ok((init, orders)) => Ok(Begun {
                 init,
@@ -190,6 +193,7 @@ impl Launcher {
             mounts: isolation.mounts,
             user_namespace: isolation.user_namespace,
             network,
+            ipc: isolation.ipc,
             hostname: launch.hostname.clone(),
             stop_signal: (launch.stop_signal > 0).then_some(launch.stop_signal),
             pid_namespace,

@@ -1,7 +1,8 @@
 //! How the users and groups of an image map to those of the host.
 //!
 //! The container's main user and group are its host user and that user's primary group. All other
-//! ids below 65,536 lie in a range of host ids that only this host user's containers use.
+//! ids below 65,536 lie in a range of host ids that only this host user's containers use. In a
+//! group with shared volumes, root takes the main user's place (`Image::maps_root`).
 
 use prost::Message;
 use serde::{Deserialize, Serialize};

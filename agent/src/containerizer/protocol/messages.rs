@@ -168,6 +168,9 @@ pub(in super::super) struct Launch {
     /// It has a network of its own, whose namespace comes with the bytes of its order.
     #[prost(bool, tag = "22")]
     pub(in super::super) network: bool,
+    /// How many descriptors of its group's shared volumes come after that namespace.
+    #[prost(uint64, tag = "40")]
+    pub(in super::super) n_shared: u64,
     #[prost(string, optional, tag = "23")]
     pub(in super::super) hostname: Option<String>,
     /// Where its program starts; absent: in its sandbox.

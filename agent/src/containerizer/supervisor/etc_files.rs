@@ -45,7 +45,7 @@ impl Files {
         };
         let mut hosts = match addresses {
             None => of_host("/etc/hosts"),
-            Some(addresses) => own_hosts(&hostname, addresses),
+            Some(addresses) => own_hosts(&hostname, network.domainname.as_deref(), addresses),
         };
         if !hosts.ends_with('\n') {
             hosts.push('\n');
@@ -69,7 +69,10 @@ impl Files {
             texts: [
                 ("hosts", hosts),
                 ("hostname", format!("{hostname}\n")),
-                ("resolv.conf", overridden(&resolv, &network.dns)),
+                (
+                    "resolv.conf",
+                    overridden(&resolv, &asked_dns(network, &resolv)),
+                ),
             ],
             hostname,
         }
@@ -93,10 +96,30 @@ pub(super) fn resolv_conf_volume(dns: &Dns) -> Volume {
     }
 }
 
-fn own_hosts(hostname: &str, addresses: &[IpAddr]) -> String {
-    let names = match hostname.split_once('.') {
-        Some((short, _)) => format!("{hostname} {short}"),
-        None => hostname.to_owned(),
+/// What replaces lines of `resolv`, the file that the container would otherwise have.
+fn asked_dns(network: &Network, resolv: &str) -> Dns {
+    let mut asked = network.dns.clone();
+    let has_domains = asked.search.iter().any(|domain| domain != ".");
+    if network.keeps_search && has_domains && asked.servers.is_empty() {
+        let lines = resolv.lines().map(str::split_whitespace);
+        let mut searches = lines.filter_map(|mut words| {
+            matches!(words.next(), Some("search" | "domain")).then_some(words)
+        });
+        for domain in searches.next_back().into_iter().flatten() {
+            let mut known = asked.search.iter().chain(&network.scope.search);
+            if !known.any(|known| known == domain) {
+                asked.search.push(domain.to_owned());
+            }
+        }
+    }
+    asked
+}
+
+fn own_hosts(hostname: &str, domain: Option<&str>, addresses: &[IpAddr]) -> String {
+    let names = match (domain, hostname.split_once('.')) {
+        (Some(domain), _) => format!("{hostname}.{domain} {hostname}"),
+        (None, Some((short, _))) => format!("{hostname} {short}"),
+        (None, None) => hostname.to_owned(),
     };
     let own = addresses
         .iter()
@@ -149,5 +172,19 @@ mod tests {
             format!("{kept}search new\n")
         );
         assert_eq!(overridden(host, &search(".")), kept);
+    }
+
+    #[test]
+    fn a_task_of_a_group_searches_its_own_domains_and_then_the_hosts() {
+        let mut network = Network {
+            keeps_search: true,
+            ..Network::default()
+        };
+        network.dns.search = vec!["svc.zone".to_owned(), "b".to_owned()];
+        network.scope.search = vec!["f.allot".to_owned()];
+        let usual = "nameserver 10.213.0.1\nsearch f.allot a b\n";
+        assert_eq!(asked_dns(&network, usual).search, ["svc.zone", "b", "a"]);
+        network.dns.servers = vec![[192, 0, 2, 1].into()];
+        assert_eq!(asked_dns(&network, usual).search, ["svc.zone", "b"]);
     }
 }

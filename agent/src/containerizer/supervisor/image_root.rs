@@ -13,7 +13,7 @@ use allotment_images::store::{Pin, Root, Store};
 use nix::unistd::{Gid, Uid, chown};
 use serde::{Deserialize, Serialize};
 
-use super::super::protocol::id_map::{IdMap, Mapping};
+use super::super::protocol::id_map::{IdMap, Mapping, RANGE_LEN};
 use super::super::protocol::messages;
 use super::etc_files::Files;
 use super::id_ranges::IdRanges;
@@ -148,7 +148,7 @@ pub(super) fn make(
         },
         None => {
             let user = asked.user.as_deref().unwrap_or(&process.user);
-            identity_in(&root, user, &asked.groups)
+            identity_in(&root, (user, &process.user), &asked.groups)
                 .map_err(|why| format!("{}: {why}", asked.name))?
         }
     };
@@ -163,6 +163,7 @@ pub(super) fn make(
     let id_map = match host_user.switch.clone() {
         Some((host_uid, host_gid, host_groups)) => {
             let base = id_ranges.base_of(host_uid)?;
+            let (uid, gid) = host_users_ids(asked, (uid, gid));
             Some(IdMap {
                 uids: Mapping {
                     main: uid,
@@ -210,6 +211,10 @@ pub(super) fn make(
             for (name, _) in &files.texts {
                 give(&folder.join("etc").join(name), id_map.root())?;
             }
+            let main = id_map.uids.host_id(uid).zip(id_map.gids.host_id(gid));
+            if let Some(main) = main.filter(|_| asked.maps_root) {
+                give(sandbox, main)?;
+            }
         } else if !is_rootless() {
             give(sandbox, (uid, gid))?;
         }
@@ -221,6 +226,17 @@ pub(super) fn make(
         record,
         _pin: pin,
     })
+}
+
+/// The uid and gid in a container that stand for its host user. An id outside the range can exist
+/// in no other way, so it takes that place even if the image `maps_root`.
+fn host_users_ids(asked: &Image, (uid, gid): (u32, u32)) -> (u32, u32) {
+    if !asked.maps_root {
+        return (uid, gid);
+    }
+    let large = |id: u32| (id >= RANGE_LEN).then_some(id);
+    let gid = large(gid).or_else(|| large(asked.fs_group?));
+    (large(uid).unwrap_or(0), gid.unwrap_or(0))
 }
 
 fn not_made(error: io::Error) -> String {
@@ -239,10 +255,17 @@ fn inspect(contents: &Contents, root: &Root, user: &User) -> Result<Inspected, S
     }
 }
 
-/// A user of the image, with further `groups`. Blocks.
-fn identity_in(root: &Root, user: &str, groups: &[String]) -> Result<Identity, String> {
+/// A user of the image, with further `groups`. `:GROUP` is the image's `default` user with another
+/// group. Blocks.
+fn identity_in(
+    root: &Root,
+    (user, default): (&str, &str),
+    groups: &[String],
+) -> Result<Identity, String> {
     let known = root.text("etc/group");
-    let mut found = identity(user, &root.text("etc/passwd"), &known)?;
+    let default = default.split(':').next().filter(|_| user.starts_with(':'));
+    let user = format!("{}{user}", default.unwrap_or_default());
+    let mut found = identity(&user, &root.text("etc/passwd"), &known)?;
     // Otherwise a set-group-id program could drop the primary group (CVE-2022-36109).
     found.groups.push(found.gid);
     for group in groups {
@@ -313,7 +336,7 @@ impl Provisioned {
         else {
             return Ok(self.record.user());
         };
-        let identity = identity_in(&self.root, user, &asked.groups)?;
+        let identity = identity_in(&self.root, (user, &self.record.process.user), &asked.groups)?;
         let ids = (identity.uid, identity.gid, identity.groups);
         Ok(User::in_image(
             identity.home,

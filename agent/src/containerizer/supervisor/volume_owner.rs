@@ -41,6 +41,16 @@ pub(super) struct Use {
 }
 
 impl Use {
+    /// A volume that is mounted writable.
+    pub(super) fn mounted(volume: &Path) -> Self {
+        Self {
+            volume: volume.to_owned(),
+            is_linked: false,
+            read_only: false,
+            is_shared: false,
+        }
+    }
+
     /// The persistent volumes of a container, without external ones.
     pub(super) fn all(launch: &Launch, work_dir: &Path) -> Vec<Self> {
         let linked = launch.volumes.iter().map(|volume| Self {
@@ -299,7 +309,10 @@ pub(super) fn chown_tree(top: &Path, owner: impl Fn(u32, u32) -> (u32, u32)) -> 
 }
 
 /// Passes everything in a tree to `change` as an `O_PATH` descriptor, a directory before its files.
-fn walk(top: &Path, change: impl Fn(&OwnedFd, &Stat) -> io::Result<()>) -> io::Result<()> {
+pub(super) fn walk(
+    top: &Path,
+    change: impl Fn(&OwnedFd, &Stat) -> io::Result<()>,
+) -> io::Result<()> {
     let visit = |parent: BorrowedFd<'_>, name: &CStr| -> io::Result<Option<(OwnedFd, Dir)>> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = match openat(parent, name, flags, Mode::empty()) {

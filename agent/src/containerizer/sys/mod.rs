@@ -32,7 +32,9 @@ pub(crate) use fs_user::with_fs_user;
 pub(super) use harden::{Capabilities, Hardening, Instruction, RlimitKind, try_filter};
 pub(super) use harden::{install_filter, make_sys_read_only};
 pub(super) use image_path::open_image;
-pub(super) use mounts::{Refuses, attach, clone_tree, map_ids, restrict, restrict_path};
+pub(super) use mounts::{
+    Refuses, attach, clone_tree, map_ids, restrict, restrict_path, stop_propagation,
+};
 pub(super) use pidfd::{began_by, pidfd_getfd, pidfd_kill, pidfd_open, since_boot};
 pub(super) use spawn::{ChildStack, Credentials, Entrance, Stage, Streams, TaskPlan, spawn_task};
 pub(super) use startup::Startup;

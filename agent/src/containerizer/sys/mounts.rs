@@ -76,6 +76,19 @@ pub(in super::super) fn restrict(tree: BorrowedFd<'_>, refuses: Refuses) -> Resu
     set_attributes(tree, MountAttr::new(refuses))
 }
 
+/// Keeps a detached tree from exchanging later mounts with the one that it was copied from.
+pub(in super::super) fn stop_propagation(tree: BorrowedFd<'_>) -> Result<(), Errno> {
+    /// `MS_PRIVATE`.
+    const PRIVATE: u64 = 1 << 18;
+    let attr = MountAttr {
+        set: 0,
+        clear: 0,
+        propagation: PRIVATE,
+        userns_fd: 0,
+    };
+    set_attributes(tree, attr)
+}
+
 /// Makes a detached tree show each file's owner as the host id that this user namespace gives it.
 ///
 /// # Errors

@@ -253,7 +253,11 @@ impl Core {
         ) else {
             return;
         };
-        let stream = match self.executors.get(&(framework, executor)).map(|e| &e.kind) {
+        let key = (framework, executor);
+        if self.on_shared_message(&key, &message.data, step) {
+            return self.count_message(true);
+        }
+        let stream = match self.executors.get(&key).map(|e| &e.kind) {
             Some(Kind::Custom(custom)) => custom.stream,
             Some(Kind::Default) | None => None,
         };

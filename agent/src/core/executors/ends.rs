@@ -222,6 +222,7 @@ impl Core {
         self.metering.close_executor(now, key);
         self.counts.executors_terminated += 1;
         self.complete_executor(&executor);
+        step.then.extend(executor.removal_of_volumes());
         if let Some(at) = executor.custom().and_then(|c| c.noted_deadline.take()) {
             self.executor_deadlines.remove(&(at, key.clone()));
         }

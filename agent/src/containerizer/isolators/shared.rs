@@ -1,0 +1,71 @@
+//! The shared volumes and the IPC namespace of a task's group. The agent has opened them, and they
+//! arrive with the order to launch.
+
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use nix::sched::CloneFlags;
+
+use super::super::protocol::messages::Launch;
+use super::super::sys;
+use super::super::sys::Refuses;
+use super::spec::{IsolationSpec, Mounted, Target};
+use super::volumes::{is_directory, refusals, target_of};
+use crate::core::confinement::Source;
+
+const SHM: &str = "/dev/shm";
+
+/// `passed` has a descriptor for each shared mount, and then perhaps those of the IPC namespace and
+/// of `/dev/shm`.
+///
+/// # Errors
+/// A sentence.
+pub(super) fn add(
+    launch: &Launch,
+    passed: Vec<OwnedFd>,
+    spec: &mut IsolationSpec,
+) -> Result<(), String> {
+    let (Some(asked), Some(mounts)) = (&launch.confinement, &mut spec.mounts) else {
+        return Ok(());
+    };
+    let taken_inside = mounts.taken_inside;
+    let mounted = |tree: OwnedFd, target, refuses| {
+        if !taken_inside {
+            sys::restrict(tree.as_fd(), refuses)
+                .map_err(|errno| format!("cannot mount a shared volume: {}", errno.desc()))?;
+        }
+        Ok::<_, String>(Mounted {
+            tree,
+            target,
+            refuses,
+            is_secret: false,
+            populate: None,
+        })
+    };
+    let mut passed = passed.into_iter();
+    for volume in &asked.volumes {
+        if matches!(volume.source, Some(Source::Shared(_))) {
+            let tree = passed.next();
+            let tree = tree.ok_or("the launcher did not receive a shared volume")?;
+            let target = target_of(launch, volume, is_directory(tree.as_fd()))?;
+            mounts
+                .volumes
+                .push(mounted(tree, target, refusals(volume))?);
+        }
+    }
+    if let (Some(namespace), Some(shm)) = (passed.next(), passed.next()) {
+        spec.namespaces -= CloneFlags::CLONE_NEWIPC;
+        spec.ipc = Some(namespace);
+        let mut paths = asked.volumes.iter().map(|v| Path::new(&v.container_path));
+        if asked.shm_bytes.is_none() && !paths.any(|path| path == Path::new(SHM)) {
+            let target = match launch.root {
+                Some(_) => Target::Image(PathBuf::from(SHM)),
+                None => Target::Machine(PathBuf::from(SHM)),
+            };
+            mounts.shm_bytes = None;
+            mounts.volumes.push(mounted(shm, target, Refuses::Powers)?);
+        }
+    }
+    mounts.volumes.sort_by_key(|mounted| mounted.target.depth());
+    Ok(())
+}

@@ -1,0 +1,166 @@
+//! The shared volumes of default executors: created for the first task that mounts them, and
+//! removed with the executor.
+//!
+//! ```text
+//! groups/RUN/owner                   the host uid of its tasks
+//! groups/RUN/empty/NAME              a directory or a tmpfs
+//! groups/RUN/memory/files/NAME       in a tmpfs; see `projection`
+//! groups/RUN/memory/snapshots/TASK   the files that a task mounts with a sub path
+//! groups/RUN/shm, groups/RUN/ipc     the shared /dev/shm and IPC namespace
+//! ```
+//!
+//! Everything is on the file system, so the next agent finds it. The mounts are in the agent's own
+//! mount namespace, and the launcher gets detached copies of them.
+//!
+//! - `open`: what one container gets. `beneath`: paths inside a volume.
+//! - `storage`: directories and mounts. `projection`: files. `persistent`: owners and modes.
+
+mod beneath;
+mod open;
+mod persistent;
+mod projection;
+mod storage;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use allotment_proto::allot::FilesReplaced;
+use tokio::task::spawn_blocking;
+
+use crate::core::ContainerId;
+use crate::core::shared::Replacement;
+pub(super) use open::Opened;
+use storage::Storage;
+
+/// The shared volumes of all executors.
+#[derive(Debug)]
+pub(super) struct GroupVolumes {
+    directory: PathBuf,
+    groups: Mutex<BTreeMap<String, Arc<Group>>>,
+    n_replacements: AtomicU64,
+}
+
+/// Those of one executor's run. Lock `state` before `replaced`.
+#[derive(Debug)]
+pub(super) struct Group {
+    storage: Storage,
+    /// Held while a container's volumes are prepared, which can take long for a persistent one.
+    state: Mutex<State>,
+    /// Held while files are written. It has the number of each volume's latest replacement, and is
+    /// `None` once the volumes are removed.
+    replaced: Mutex<Option<BTreeMap<String, u64>>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    is_removed: bool,
+    /// The persistent volumes that have their owner and mode.
+    claimed: BTreeSet<String>,
+    /// On an agent without root: the only task that may ask to share its IPC namespace.
+    ipc_task: Option<String>,
+}
+
+impl GroupVolumes {
+    pub(super) fn new(work_dir: &Path) -> Self {
+        Self {
+            directory: work_dir.join("groups"),
+            groups: Mutex::default(),
+            n_replacements: AtomicU64::new(0),
+        }
+    }
+
+    /// Call it before the executor's end is known, so that late work cannot undo the removal.
+    pub(super) fn group(&self, run: &str) -> Arc<Group> {
+        let new = || Group {
+            storage: Storage::new(&self.directory, run),
+            state: Mutex::default(),
+            replaced: Mutex::new(Some(BTreeMap::new())),
+        };
+        let mut groups = lock(&self.groups);
+        Arc::clone(
+            groups
+                .entry(run.to_owned())
+                .or_insert_with(|| Arc::new(new())),
+        )
+    }
+
+    /// Replaces a volume's files. Of several replacements, the one of the last call wins.
+    pub(super) fn replace(
+        &self,
+        run: &ContainerId,
+        new: Replacement,
+    ) -> impl Future<Output = FilesReplaced> + use<> {
+        let group = self.group(run.as_str());
+        let number = self.n_replacements.fetch_add(1, Ordering::Relaxed);
+        let (volume, id) = (new.volume.clone(), new.id);
+        let work = spawn_blocking(move || group.replace(number, new));
+        async move {
+            let done = work.await.unwrap_or_else(|died| Err(died.to_string()));
+            let error = done.err();
+            FilesReplaced { volume, id, error }
+        }
+    }
+
+    /// The blocking work that removes the volumes of a run.
+    pub(super) fn removing(&self, run: &str) -> impl FnOnce() + use<> {
+        let (group, run) = (self.group(run), run.to_owned());
+        lock(&self.groups).remove(&run);
+        move || {
+            let mut state = lock(&group.state);
+            state.is_removed = true;
+            *lock(&group.replaced) = None;
+            if let Err(error) = group.storage.remove() {
+                tracing::warn!(%run, %error, "cannot remove the shared volumes of an executor");
+            }
+        }
+    }
+
+    /// The runs whose volumes an earlier agent has left, except for these.
+    pub(super) fn left_behind(&self, live: &[ContainerId]) -> Vec<String> {
+        let live: BTreeSet<&str> = live.iter().map(ContainerId::as_str).collect();
+        let entries = fs::read_dir(&self.directory).into_iter().flatten();
+        let runs = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+        runs.filter(|run| !live.contains(run.as_str())).collect()
+    }
+}
+
+impl Group {
+    /// Blocks.
+    fn replace(&self, number: u64, new: Replacement) -> Result<(), String> {
+        let mut replaced = lock(&self.replaced);
+        let latest = replaced.as_mut().ok_or("the executor has ended")?;
+        if latest.get(&new.volume).is_some_and(|later| *later > number) {
+            return Ok(());
+        }
+        let failed = |error: io::Error| format!("cannot write the files: {error}");
+        let all = self.storage.files().map_err(failed)?;
+        projection::size_of_others(&all, &new.volume)?.plus(new.files.size())?;
+        projection::write(&all.join(&new.volume), &new.files, new.group_reads).map_err(failed)?;
+        latest.insert(new.volume, number);
+        Ok(())
+    }
+}
+
+fn lock<T>(guarded: &Mutex<T>) -> MutexGuard<'_, T> {
+    guarded.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The host ids that own new files and directories in a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Owner {
+    uid: u32,
+    gid: u32,
+    /// `gid` stands for the executor's `fs_group`.
+    is_fs_group: bool,
+}
+
+impl Owner {
+    /// The mode of a directory that every user can write to.
+    const fn open_mode(self) -> u32 {
+        if self.is_fs_group { 0o2777 } else { 0o777 }
+    }
+}

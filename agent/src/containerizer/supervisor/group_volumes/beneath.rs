@@ -1,0 +1,82 @@
+//! Opens and creates paths in a volume that containers may change at the same time. The kernel
+//! resolves each path, and follows a symbolic link only while it stays in the volume.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Gid, Mode, OFlags, ResolveFlags, Uid, fchmod, fchown, mkdirat, openat, openat2};
+use rustix::io::Errno;
+
+use super::Owner;
+
+/// The kernel gives up on a link with `..` if anything on the host is renamed or mounted meanwhile.
+const ATTEMPTS: usize = 64;
+
+/// What is created where a path is missing.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Missing {
+    /// Otherwise its last part is an empty file.
+    pub(super) is_directory: bool,
+    /// Of directories.
+    pub(super) mode: u32,
+    pub(super) owner: Owner,
+}
+
+/// Returns an `O_PATH` descriptor.
+pub(super) fn open_or_create(
+    volume: BorrowedFd<'_>,
+    path: &Path,
+    missing: Missing,
+) -> io::Result<OwnedFd> {
+    let mut opened = open(volume, Path::new("."))?;
+    let mut so_far = PathBuf::new();
+    for name in path {
+        so_far.push(name);
+        let found = match open(volume, &so_far) {
+            Err(Errno::NOENT) => {
+                let is_directory = missing.is_directory || so_far != path;
+                match create(opened.as_fd(), name.as_ref(), is_directory, missing) {
+                    Ok(()) | Err(Errno::EXIST) => open(volume, &so_far),
+                    Err(error) => Err(error),
+                }
+            }
+            other => other,
+        };
+        opened = found.map_err(|error| match error {
+            Errno::XDEV => io::Error::other(format!(
+                "the symbolic link {so_far:?} leads out of the volume; remove it, or choose \
+                 another sub path"
+            )),
+            other => io::Error::other(format!("{so_far:?}: {other}")),
+        })?;
+    }
+    Ok(opened)
+}
+
+fn open(volume: BorrowedFd<'_>, path: &Path) -> Result<OwnedFd, Errno> {
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let attempts = (0..ATTEMPTS).map(|_| openat2(volume, path, flags, Mode::empty(), resolve));
+    let mut decided = attempts.filter(|opened| !matches!(opened, Err(Errno::AGAIN)));
+    decided.next().unwrap_or(Err(Errno::AGAIN))
+}
+
+fn create(
+    above: BorrowedFd<'_>,
+    name: &Path,
+    is_directory: bool,
+    missing: Missing,
+) -> Result<(), Errno> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let (flags, mode) = if is_directory {
+        mkdirat(above, name, Mode::from_raw_mode(missing.mode))?;
+        (flags | OFlags::DIRECTORY, missing.mode)
+    } else {
+        (flags | OFlags::CREATE | OFlags::EXCL, 0o644)
+    };
+    let new = openat(above, name, flags, Mode::empty())?;
+    let Owner { uid, gid, .. } = missing.owner;
+    fchown(&new, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
+    fchmod(&new, Mode::from_raw_mode(mode))
+}

@@ -1,0 +1,256 @@
+//! Opens the shared volumes of one container for the launcher. Blocks.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use nix::unistd::{getegid, geteuid};
+
+use super::super::super::protocol::id_map::{IdMap, Mapping};
+use super::super::super::sys;
+use super::super::rootless::is_rootless;
+use super::super::user::User;
+use super::super::volume_owner::VolumeOwners;
+use super::beneath::{Missing, open_or_create};
+use super::persistent::{self, Claimant};
+use super::{Group, Owner, State, lock, projection};
+use crate::core::Launch;
+use crate::core::confinement::{Source, Volume};
+use crate::core::shared::{Contents, Shared, SharedPart};
+
+/// What the launcher gets with the order for a container.
+#[derive(Debug, Default)]
+pub(in super::super) struct Opened {
+    /// One for each shared mount, in the order of the container's volumes. Each is a detached
+    /// mount, or on an agent without root the file or directory itself.
+    pub(in super::super) trees: Vec<OwnedFd>,
+    /// The IPC namespace and the `/dev/shm` of the group.
+    pub(in super::super) ipc: Option<[OwnedFd; 2]>,
+}
+
+/// One container's turn with its group's volumes.
+struct Opening<'a> {
+    group: &'a Group,
+    state: &'a mut State,
+    owners: &'a VolumeOwners,
+    by: Claimant<'a>,
+    task: &'a str,
+    /// The directory of its snapshots, once it has one.
+    snapshots: Option<PathBuf>,
+}
+
+impl Group {
+    /// `user` is the container's main user, and `working_dir` where it starts in its image.
+    ///
+    /// # Errors
+    /// A sentence.
+    pub(in super::super) fn open(
+        &self,
+        launch: &Launch,
+        (user, working_dir): (&User, Option<&str>),
+        owners: &VolumeOwners,
+    ) -> Result<Opened, String> {
+        let Some(shared) = launch.shared.as_deref() else {
+            return Ok(Opened::default());
+        };
+        let state = &mut *lock(&self.state);
+        if state.is_removed {
+            return Err("its executor has ended".to_owned());
+        }
+        let root = root_of(user);
+        let owner = owner_of(user, &root, shared.fs_group)?;
+        let failed = |error: io::Error| format!("cannot prepare the shared volumes: {error}");
+        let first = self.storage.owner(owner.uid).map_err(failed)?;
+        if first != owner.uid {
+            return Err(format!(
+                "the executor's shared volumes belong to the host user {first}, and the task's is \
+                 {}; give all of its tasks the same `host_user`",
+                owner.uid
+            ));
+        }
+        let mut opening = Opening {
+            group: self,
+            state,
+            owners,
+            by: Claimant {
+                container: &launch.container,
+                root: &root,
+                owner,
+                fs_group: shared.fs_group,
+            },
+            task: launch.sandbox.task().map_or("task", |task| task.as_str()),
+            snapshots: None,
+        };
+        let volumes = &launch.confinement.volumes;
+        let mut opened = Opened::default();
+        for (index, volume) in volumes.iter().enumerate() {
+            if let Some(Source::Shared(part)) = &volume.source {
+                let source = opening.source(part, index, shared).map_err(|error| {
+                    format!("cannot mount the shared volume {:?}: {error}", part.volume)
+                })?;
+                opened.trees.push(source);
+            }
+        }
+        {
+            let _files = lock(&self.replaced);
+            make_mount_points(volumes, &opened.trees, working_dir, owner);
+        }
+        if !is_rootless() {
+            let trees = opened.trees.iter().map(detach);
+            opened.trees = trees.collect::<Result<_, _>>().map_err(failed)?;
+        }
+        if launch.confinement.shares_ipc {
+            opened.ipc = opening.ipc().map_err(failed)?;
+        }
+        Ok(opened)
+    }
+}
+
+impl Opening<'_> {
+    /// The file or directory to mount as the container's volume number `index`.
+    fn source(&mut self, part: &SharedPart, index: usize, shared: &Shared) -> io::Result<OwnedFd> {
+        let (storage, owner, name) = (&self.group.storage, self.by.owner, &part.volume);
+        let volume = match shared.volumes.get(name).ok_or(io::ErrorKind::NotFound)? {
+            Contents::Disk => storage.directory(name, owner)?,
+            Contents::Memory(bytes) => storage.tmpfs(name, *bytes, owner)?,
+            Contents::Persistent(path) => {
+                if !self.state.claimed.contains(path) {
+                    persistent::claim(path.as_ref(), self.owners, self.by)?;
+                    self.state.claimed.insert(path.clone());
+                }
+                path.into()
+            }
+            Contents::Files(files) => {
+                let _files = lock(&self.group.replaced);
+                let volume = storage.files()?.join(name);
+                projection::ensure(&volume, files, owner)?;
+                if part.sub_path.is_empty() {
+                    return Ok(File::open(volume)?.into());
+                }
+                let snapshots = match self.snapshots.take() {
+                    Some(snapshots) => snapshots,
+                    None => storage.snapshots(self.task)?,
+                };
+                let copy = self.snapshots.insert(snapshots).join(index.to_string());
+                projection::snapshot(&volume, &part.sub_path, &copy, owner)?;
+                return open_path(&copy);
+            }
+        };
+        let missing = Missing {
+            is_directory: true,
+            mode: fs::metadata(&volume)?.mode() & 0o3777,
+            owner,
+        };
+        open_or_create(open_path(&volume)?.as_fd(), part.sub_path.as_ref(), missing)
+    }
+
+    /// `None` on an agent without root, where a single task uses its own namespace.
+    fn ipc(&mut self) -> io::Result<Option<[OwnedFd; 2]>> {
+        if !is_rootless() {
+            let shm = open_path(&self.group.storage.shm(self.by.owner)?)?;
+            return Ok(Some([self.group.storage.ipc()?, detach(&shm)?]));
+        }
+        let only = (self.state.ipc_task).get_or_insert_with(|| self.task.to_owned());
+        if only == self.task {
+            return Ok(None);
+        }
+        Err(io::Error::other(
+            "tasks can share an IPC namespace only on an agent that runs as root; omit \
+             `share_ipc`, or choose another agent",
+        ))
+    }
+}
+
+fn open_path(path: &Path) -> io::Result<OwnedFd> {
+    use rustix::fs::{Mode, OFlags, open};
+    Ok(open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)
+}
+
+/// A copy of the mount. It is private, or the container's nested mounts would appear on the host.
+fn detach(source: &OwnedFd) -> io::Result<OwnedFd> {
+    let tree = sys::clone_tree(source.as_fd())?;
+    sys::stop_propagation(tree.as_fd())?;
+    Ok(tree)
+}
+
+/// The root of a container whose main user is `user`. It is the same for all tasks of a group.
+fn root_of(user: &User) -> User {
+    if !user.has_image {
+        return user.clone();
+    }
+    let of_root = |mapping| Mapping { main: 0, ..mapping };
+    let id_map = user.id_map.clone().map(|id_map| IdMap {
+        uids: of_root(id_map.uids),
+        gids: of_root(id_map.gids),
+        ..id_map
+    });
+    User::in_image(String::new(), (0, 0, Vec::new()), id_map)
+}
+
+fn owner_of(user: &User, root: &User, fs_group: Option<u32>) -> Result<Owner, String> {
+    let (uid, gid) = match root.on_host() {
+        Some((uid, gid, _)) => (uid, gid),
+        None => (geteuid().as_raw(), getegid().as_raw()),
+    };
+    // Without root, a container has one user, who owns everything.
+    let fs_gid = match (fs_group.filter(|_| !is_rootless()), &user.id_map) {
+        (Some(inside), Some(id_map)) => {
+            let unmapped = || format!("the container has no group {inside}; lower `fs_group`");
+            Some(id_map.gids.host_id(inside).ok_or_else(unmapped)?)
+        }
+        (on_host, _) => on_host,
+    };
+    Ok(Owner {
+        uid,
+        gid: fs_gid.unwrap_or(gid),
+        is_fs_group: fs_gid.is_some(),
+    })
+}
+
+/// Creates the mount points and the working directory that lie in shared volumes. The container's
+/// init could not, in a volume that is read-only or in a directory of another user.
+fn make_mount_points(
+    volumes: &[Volume],
+    sources: &[OwnedFd],
+    working_dir: Option<&str>,
+    owner: Owner,
+) {
+    let is_directory = |source: &OwnedFd| {
+        rustix::fs::fstat(source).is_ok_and(|found| found.st_mode & libc::S_IFMT == libc::S_IFDIR)
+    };
+    let mut sources = sources.iter();
+    let mount = |volume: &Volume| match &volume.source {
+        Some(Source::Shared(_)) => {
+            let source = sources.next();
+            (source, source.is_none_or(is_directory))
+        }
+        Some(Source::Secret(_)) => (None, false),
+        Some(Source::Host(path) | Source::Driver(path)) => {
+            (None, fs::metadata(path).ok().is_none_or(|it| it.is_dir()))
+        }
+        _ => (None, true),
+    };
+    let paths = volumes.iter().map(|v| Path::new(&v.container_path));
+    let mounts: Vec<_> = paths.zip(volumes.iter().map(mount)).collect();
+    let wanted = mounts.iter().map(|(path, (_, is_dir))| (*path, *is_dir));
+    let is_no_mount = |path: &&Path| mounts.iter().all(|(other, _)| other != path);
+    let working_dir = working_dir.map(Path::new).filter(is_no_mount);
+    for (path, is_directory) in wanted.chain(working_dir.map(|path| (path, true))) {
+        let around = mounts.iter().filter_map(|(above, (source, _))| {
+            let inside = path.strip_prefix(above).ok().filter(|_| path != *above)?;
+            Some((inside, *source))
+        });
+        let nearest = around.min_by_key(|(inside, _)| inside.components().count());
+        if let Some((inside, Some(source))) = nearest {
+            let missing = Missing {
+                is_directory,
+                mode: 0o755,
+                owner,
+            };
+            // A link may lead to a place that exists in the container. If not, its init fails.
+            let _ = open_or_create(source.as_fd(), inside, missing);
+        }
+    }
+}

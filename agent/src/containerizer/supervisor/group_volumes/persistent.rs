@@ -1,0 +1,89 @@
+//! The owners and modes of a persistent volume that a group shares. Blocks.
+
+use std::fs;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use nix::fcntl::AtFlags;
+use nix::unistd::{Gid, fchownat};
+use rustix::fs::{FileType, XattrFlags, getxattr, setxattr};
+use rustix::io::Errno;
+
+use super::super::permissions::set_mode;
+use super::super::user::User;
+use super::super::volume_owner::{Use, VolumeOwners, is_unused, walk};
+use super::Owner;
+use crate::core::ContainerId;
+
+/// On the volume's directory: the last `fs_group` that got its files. Containers cannot change it.
+const APPLIED: &str = "trusted.allot.fs_group";
+
+/// Who uses a volume.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Claimant<'a> {
+    pub(super) container: &'a ContainerId,
+    /// The root of the group's containers.
+    pub(super) root: &'a User,
+    pub(super) owner: Owner,
+    pub(super) fs_group: Option<u32>,
+}
+
+/// Gives the volume to the group's host user, opens a new one to all users, and applies `fs_group`.
+pub(super) fn claim(volume: &Path, owners: &VolumeOwners, by: Claimant<'_>) -> io::Result<()> {
+    let is_new = !volume.exists() || is_unused(volume);
+    let open = || set_mode(volume, by.owner.open_mode());
+    if is_new && volume.exists() {
+        // Once it has its owner it no longer counts as new, even if the agent exits right then.
+        open()?;
+    }
+    let claimed = owners.claim(&Use::mounted(volume), by.container, by.root);
+    claimed.map_err(io::Error::other)?;
+    if is_new {
+        open()?;
+    }
+    match by.fs_group.filter(|_| by.owner.is_fs_group) {
+        Some(fs_group) if is_new || !has_group(volume, fs_group, by.owner.gid)? => {
+            give_to_group(volume, by.owner.gid)?;
+            match setxattr(
+                volume,
+                APPLIED,
+                &fs_group.to_le_bytes(),
+                XattrFlags::empty(),
+            ) {
+                Err(Errno::NOTSUP | Errno::PERM) => Ok(()),
+                other => Ok(other?),
+            }
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A group is applied only once, so that later changes by the containers survive. PostgreSQL, for
+/// one, refuses a data directory that its group can write to.
+fn has_group(volume: &Path, fs_group: u32, host_gid: u32) -> io::Result<bool> {
+    let mut applied = [0; 4];
+    match getxattr(volume, APPLIED, &mut applied[..]) {
+        Ok(_) => Ok(u32::from_le_bytes(applied) == fs_group),
+        Err(Errno::NOTSUP) => Ok(fs::metadata(volume)?.gid() == host_gid),
+        Err(Errno::NODATA) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Follows no symbolic link.
+fn give_to_group(volume: &Path, gid: u32) -> io::Result<()> {
+    walk(volume, |file, found| {
+        let added = match FileType::from_raw_mode(found.st_mode) {
+            FileType::Symlink => return Ok(()),
+            FileType::Directory => 0o2770,
+            _ => 0o660,
+        };
+        let gid = Some(Gid::from_raw(gid));
+        fchownat(file, "", None, gid, AtFlags::AT_EMPTY_PATH)?;
+        // A mode cannot be set through an `O_PATH` descriptor itself.
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        set_mode(path.as_ref(), found.st_mode & 0o7777 | added)
+    })
+}

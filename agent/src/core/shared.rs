@@ -1,0 +1,241 @@
+//! The shared volumes of a default executor, as its tasks mount them (`allot/v1/groups.proto`).
+//!
+//! This checks what a group asks for. `files`: the contents of a volume of files. `replace`: the
+//! messages that replace them. See `docs/design/shared-volumes.md`.
+
+mod files;
+mod replace;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path, PathBuf};
+
+use allotment_proto::allot::shared_volume;
+use allotment_proto::convert::resources_from_wire;
+use allotment_proto::{allot, mesos};
+
+use super::confinement::Source;
+use super::image::ImageName;
+use super::launch::Launch;
+use super::volumes;
+pub use files::{File, Files, Size};
+pub use replace::{Replacement, SharedOrder};
+
+const VOLUMES_MAX: usize = 256;
+const NAME_LEN_MAX: usize = 128;
+const PATH_LEN_MAX: usize = 1024;
+/// The longest file name of Linux.
+const PART_LEN_MAX: usize = 255;
+
+/// What the tasks of one default executor share.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Shared {
+    /// By name.
+    pub volumes: BTreeMap<String, Contents>,
+    /// The group inside the containers that owns the volumes.
+    pub fs_group: Option<u32>,
+    /// The tasks share their IPC namespace and `/dev/shm`.
+    pub share_ipc: bool,
+}
+
+/// What a shared volume holds at first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Contents {
+    /// Nothing, on the work directory's disk.
+    Disk,
+    /// Nothing, in a tmpfs of this many bytes.
+    Memory(u64),
+    /// Read-only files.
+    Files(Files),
+    /// The persistent volume in this directory.
+    Persistent(String),
+}
+
+/// The part of a shared volume that a task mounts.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct SharedPart {
+    /// The volume's name.
+    #[prost(string, tag = "1")]
+    pub volume: String,
+    /// Relative and without `..`. Empty for the whole volume.
+    #[prost(string, tag = "2")]
+    pub sub_path: String,
+}
+
+impl SharedPart {
+    /// # Errors
+    /// The invalid sub path, to follow "asks for".
+    pub(super) fn of(mount: &allot::SharedMount) -> Result<Self, String> {
+        let sub_path = relative(mount.sub_path())
+            .map_err(|why| format!("a sub path of the volume {:?}, but {why}", mount.volume))?;
+        Ok(Self {
+            volume: mount.volume.clone(),
+            sub_path: sub_path.to_string_lossy().into_owned(),
+        })
+    }
+}
+
+/// The shared volumes in an executor's description.
+fn described(executor: &mesos::ExecutorInfo) -> Option<&allot::SharedVolumes> {
+    executor.container.as_ref()?.shared_volumes.as_deref()
+}
+
+/// Gives a task of a group what its executor shares.
+///
+/// # Errors
+/// What the task cannot have, to follow "asks for".
+pub(super) fn join(
+    launch: &mut Launch,
+    executor: Option<&mesos::ExecutorInfo>,
+    work_dir: &str,
+) -> Result<(), String> {
+    let read = match executor.and_then(|executor| Some((executor, described(executor)?))) {
+        Some((executor, asked)) => Some(Shared::read(asked, executor, work_dir)?),
+        None => None,
+    };
+    let mut paths = BTreeSet::new();
+    for volume in &mut launch.confinement.volumes {
+        let Some(Source::Shared(part)) = &volume.source else {
+            continue;
+        };
+        let name = &part.volume;
+        let Some((shared, read_only)) = read.as_ref().filter(|(s, _)| s.volumes.contains_key(name))
+        else {
+            return Err(format!(
+                "the shared volume {name:?}, which its executor does not have; add it to the \
+                 executor's `shared_volumes`"
+            ));
+        };
+        volume.read_only |= read_only.contains(name)
+            || matches!(shared.volumes.get(name), Some(Contents::Files(_)));
+        if !paths.insert(PathBuf::from(&volume.container_path)) {
+            return Err(format!(
+                "two shared volumes at {:?}; give each mount its own path",
+                volume.container_path
+            ));
+        }
+    }
+    let Some((shared, _)) = read else {
+        return Ok(());
+    };
+    let image = launch.image.as_deref_mut();
+    match image.filter(|image| matches!(image.name, ImageName::Registry(_))) {
+        Some(image) => {
+            image.maps_root = true;
+            image.fs_group = shared.fs_group;
+            image
+                .groups
+                .extend(shared.fs_group.map(|gid| gid.to_string()));
+        }
+        None if shared.fs_group.is_some() => {
+            return Err(
+                "an `fs_group`, which is a group inside an image; run the task in an image from a \
+                 registry, or omit `fs_group`"
+                    .to_owned(),
+            );
+        }
+        None => {}
+    }
+    let asked = &mut launch.confinement;
+    asked.shares_ipc = shared.share_ipc && !asked.host_ipc;
+    launch.shared = Some(Box::new(shared));
+    Ok(())
+}
+
+impl Launch {
+    /// Whether the edge has to open something of its group for it.
+    pub(crate) fn uses_shared(&self) -> bool {
+        let mut sources = self.confinement.volumes.iter().map(|volume| &volume.source);
+        let mounts = sources.any(|source| matches!(source, Some(Source::Shared(_))));
+        (mounts || self.confinement.shares_ipc) && self.nested.is_none()
+    }
+}
+
+impl Shared {
+    /// Also returns the names of the persistent volumes that are read-only.
+    fn read(
+        asked: &allot::SharedVolumes,
+        executor: &mesos::ExecutorInfo,
+        work_dir: &str,
+    ) -> Result<(Self, BTreeSet<String>), String> {
+        if asked.volumes.len() > VOLUMES_MAX {
+            return Err(format!(
+                "{} shared volumes; the limit is {VOLUMES_MAX}",
+                asked.volumes.len()
+            ));
+        }
+        if asked.fs_group == Some(u32::MAX) {
+            return Err(format!("the `fs_group` {}; use a lower id", u32::MAX));
+        }
+        let resources = resources_from_wire(&executor.resources).map_err(|e| e.to_string())?;
+        let persistent = volumes::mounted(&resources)?;
+        let (mut volumes, mut read_only) = (BTreeMap::new(), BTreeSet::new());
+        let mut size = Size::default();
+        for allot::SharedVolume { name, source } in &asked.volumes {
+            let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+            if !(1..=NAME_LEN_MAX).contains(&name.len()) || !name.bytes().all(is_plain) {
+                return Err(format!(
+                    "a shared volume named \"{name:.NAME_LEN_MAX$}\"; use 1 to {NAME_LEN_MAX} \
+                     letters, digits, dashes and underscores"
+                ));
+            }
+            let invalid = |why: &str| format!("the shared volume {name:?}, but {why}");
+            let contents = match source {
+                Some(shared_volume::Source::Empty(empty)) => match empty.memory_bytes {
+                    None => Contents::Disk,
+                    Some(0) => return Err(invalid("its `memory_bytes` is 0; give it a size")),
+                    Some(bytes) => Contents::Memory(bytes),
+                },
+                Some(shared_volume::Source::Files(files)) => {
+                    let files = Files::read(files).map_err(|why| invalid(&why))?;
+                    size = size.plus(files.size()).map_err(|why| invalid(&why))?;
+                    Contents::Files(files)
+                }
+                Some(shared_volume::Source::Persistent(path)) => {
+                    let is_it = |one: &&volumes::Mounted| Path::new(&one.path) == Path::new(path);
+                    let found = persistent.iter().find(is_it).ok_or_else(|| {
+                        invalid(&format!(
+                            "its executor has no persistent volume with the `container_path` \
+                             {path:?}; add it to the executor's resources"
+                        ))
+                    })?;
+                    read_only.extend(found.read_only.then(|| name.clone()));
+                    Contents::Persistent(found.place(work_dir))
+                }
+                None => {
+                    return Err(invalid(
+                        "it has no source; set `empty`, `files` or `persistent`",
+                    ));
+                }
+            };
+            if volumes.insert(name.clone(), contents).is_some() {
+                return Err(invalid("two volumes have that name; rename one"));
+            }
+        }
+        let shared = Self {
+            volumes,
+            fs_group: asked.fs_group,
+            share_ipc: asked.share_ipc(),
+        };
+        Ok((shared, read_only))
+    }
+}
+
+/// A path inside a volume, without `.` in it. It is empty for the volume itself.
+fn relative(path: &str) -> Result<PathBuf, String> {
+    if path.len() > PATH_LEN_MAX {
+        return Err(format!(
+            "a path has {} bytes; the limit is {PATH_LEN_MAX}",
+            path.len()
+        ));
+    }
+    let parts = Path::new(path).components();
+    let parts = parts.filter(|part| *part != Component::CurDir);
+    let is_plain = |part| matches!(part, Component::Normal(name) if name.len() <= PART_LEN_MAX);
+    if path.contains('\0') || !parts.clone().all(is_plain) {
+        return Err(format!(
+            "the path {path:?} is invalid; give a relative one without `..`, whose parts have at \
+             most {PART_LEN_MAX} bytes"
+        ));
+    }
+    Ok(parts.collect())
+}
