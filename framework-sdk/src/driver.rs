@@ -281,6 +281,12 @@ impl Scheduler {
         self.data.failed_step(update)
     }
 
+    /// The latest progress of the update's task, if it has a [`crate::groups::Lifecycle`]. It can
+    /// be newer than the update. Read it before you acknowledge a terminal update.
+    pub fn progress(&self, update: &Update) -> Option<crate::groups::Progress> {
+        self.data.progress(&update.task)
+    }
+
     /// Whether a master has rejected the framework's credentials or permissions since the last
     /// subscription. Check it on [`Event::Disconnected`]. The SDK keeps retrying either way,
     /// because credentials can be renewed and permissions granted.

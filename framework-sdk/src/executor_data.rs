@@ -7,15 +7,28 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use allotment_proto::allot::LaunchStep;
+use allotment_proto::allot::{LaunchStep, LifecycleStatus};
 use allotment_proto::mesos::CheckStatusInfo;
+use allotment_types::TaskId;
 use bytes::Bytes;
 
 use crate::api::Update;
+use crate::groups::Progress;
 
 /// What came beside updates that are not acknowledged yet, by their uuid; clones show the same.
 #[derive(Debug, Clone, Default)]
-pub struct ExecutorData(Arc<Mutex<BTreeMap<Bytes, Beside>>>);
+pub struct ExecutorData(
+    Arc<Mutex<BTreeMap<Bytes, Beside>>>,
+    Arc<Mutex<BTreeMap<TaskId, Tracked>>>,
+);
+
+/// Kept by task, because answers to reconciliation have no uuid.
+#[derive(Debug)]
+struct Tracked {
+    progress: Progress,
+    /// The uuid of its terminal update.
+    last_update: Option<Bytes>,
+}
 
 #[derive(Debug, Default)]
 struct Beside {
@@ -50,6 +63,35 @@ impl ExecutorData {
         self.kept().get(update.uuid.as_ref()?)?.failed_step
     }
 
+    /// The latest progress of a task with a lifecycle, until its terminal update is acknowledged.
+    pub fn progress(&self, task: &TaskId) -> Option<Progress> {
+        Some(self.tracked().get(task)?.progress.clone())
+    }
+
+    pub(crate) fn track(
+        &self,
+        update: &Update,
+        status: Option<LifecycleStatus>,
+        address: Option<IpAddr>,
+    ) {
+        let mut tracked = self.tracked();
+        let known = tracked.remove(&update.task);
+        let known = known.map(|known| (known.progress, known.last_update));
+        let (progress, last_update) = match (status, known) {
+            (Some(new), Some(known)) if new.sequence < known.0.status.sequence => known,
+            (Some(status), known) => (Progress { status, address }, known.and_then(|it| it.1)),
+            (None, Some(known)) if !update.is_terminal() => known,
+            (None, _) => return,
+        };
+        let uuid = update.uuid.as_deref().filter(|_| update.is_terminal());
+        let last_update = uuid.map(Bytes::copy_from_slice).or(last_update);
+        let entry = Tracked {
+            progress,
+            last_update,
+        };
+        tracked.insert(update.task.clone(), entry);
+    }
+
     pub(crate) fn keep(
         &self,
         update: &Update,
@@ -77,8 +119,16 @@ impl ExecutorData {
         }
     }
 
-    pub(crate) fn forget(&self, uuid: &Bytes) {
+    pub(crate) fn forget(&self, task: &TaskId, uuid: &Bytes) {
         self.kept().remove(uuid);
+        let mut tracked = self.tracked();
+        if tracked.get(task).and_then(|it| it.last_update.as_ref()) == Some(uuid) {
+            tracked.remove(task);
+        }
+    }
+
+    fn tracked(&self) -> MutexGuard<'_, BTreeMap<TaskId, Tracked>> {
+        self.1.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn kept(&self) -> MutexGuard<'_, BTreeMap<Bytes, Beside>> {

@@ -17,6 +17,7 @@ pub struct Extras {
     executors: BTreeMap<String, ExecutorExtras>,
     statement: Option<Box<allot::DemandStatement>>,
     readiness: Vec<(TaskId, bool)>,
+    declaration: Option<Box<allot::ServiceDeclaration>>,
 }
 
 /// What is said in addition of one task.
@@ -74,12 +75,26 @@ impl Call {
             readiness: latest.into_iter().collect(),
             ..Extras::default()
         };
-        // `Call` is matched exhaustively by existing programs, so it cannot get a new variant.
-        let nothing = Self::Decline {
+        (Self::nothing(), extras)
+    }
+
+    /// Declares services with names, virtual IPs and endpoints of the framework's choice. Send it
+    /// like [`Self::readiness`]. It is lost while the framework is disconnected, so declare all
+    /// services after each subscription. Errors appear in [`crate::Plan::service_problems`].
+    pub fn declare(declaration: allot::ServiceDeclaration) -> (Self, Extras) {
+        let extras = Extras {
+            declaration: Some(Box::new(declaration)),
+            ..Extras::default()
+        };
+        (Self::nothing(), extras)
+    }
+
+    /// `Call` is matched exhaustively by existing programs, so it cannot get a new variant.
+    const fn nothing() -> Self {
+        Self::Decline {
             offers: Vec::new(),
             refuse_for: None,
-        };
-        (nothing, extras)
+        }
     }
 }
 
@@ -87,6 +102,16 @@ impl Extras {
     /// The decisions of a [`Call::readiness`].
     pub fn readiness(&self) -> &[(TaskId, bool)] {
         &self.readiness
+    }
+
+    /// The services of a [`Call::declare`].
+    pub fn declaration(&self) -> Option<&allot::ServiceDeclaration> {
+        self.declaration.as_deref()
+    }
+
+    /// The demand that [`crate::demand::Demands::state`] has put here.
+    pub fn statement(&self) -> Option<&allot::DemandStatement> {
+        self.statement.as_deref()
     }
 
     pub(crate) fn stating(statement: allot::DemandStatement) -> Self {
@@ -112,6 +137,7 @@ impl Extras {
             && self.executors.is_empty()
             && self.statement.is_none()
             && self.readiness.is_empty()
+            && self.declaration.is_none()
     }
 
     /// Writes them into the launches of a call on its way out.

@@ -2,6 +2,7 @@
 //!
 //! - [`api`]: the typed events a framework hears and calls it makes.
 //! - [`extras`]: what a launch may say in addition.
+//! - [`groups`]: init tasks, restarts, probes and shared volumes.
 //! - [`config`]: who the framework is and where its masters are.
 //! - [`driver`]: the connection that keeps itself up, on tokio.
 //! - [`runtime`]: a whole framework process, with standbys, durable state and an HTTP API.
@@ -36,6 +37,7 @@ pub mod election;
 pub mod executor;
 mod executor_data;
 pub mod extras;
+pub mod groups;
 mod home;
 mod launched;
 pub mod leader;

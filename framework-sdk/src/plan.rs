@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use allotment_proto::allot::PlanUpdate;
 pub use allotment_proto::allot::WaitReason;
+pub use allotment_proto::allot::service_problems::Problem;
 use allotment_types::{AgentId, FrameworkId, OfferId, Role};
 
 use crate::{Offer, wire};
@@ -29,6 +30,8 @@ pub struct Plan {
     pub configured_roles: Arc<BTreeSet<Role>>,
     /// The entries that cannot start now.
     pub reasons: Arc<Vec<WaitReason>>,
+    /// What is wrong with the services of [`crate::Call::declare`]. A change makes a new `Arc`.
+    pub service_problems: Arc<Vec<Problem>>,
     earmarks: Arc<BTreeMap<String, String>>,
 }
 
@@ -79,6 +82,9 @@ impl Plan {
         }
         if let Some(all) = update.reasons {
             self.reasons = Arc::new(all.reasons);
+        }
+        if let Some(all) = update.service_problems {
+            self.service_problems = Arc::new(all.problems);
         }
         problems
     }

@@ -230,6 +230,10 @@ impl Session {
     /// As [`Self::step`] with [`Input::Call`], with extras.
     pub fn call_with(&mut self, now: Timestamp, call: Call, extras: &Extras) -> Step {
         let mut step = Step::none();
+        if let Some(declaration) = extras.declaration() {
+            self.send_declaration(declaration, &mut step.then);
+            return step;
+        }
         if !extras.readiness().is_empty() {
             self.on_readiness(extras.readiness(), &mut step.then);
             if matches!(&call, Call::Decline { offers, .. } if offers.is_empty()) {

@@ -6,9 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use allotment_proto::allot::containers_client::ContainersClient;
 use allotment_types::{AgentId, FrameworkId, TaskId};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use tonic::transport::Channel;
 
 use super::{Piece, Position, Sandbox, SandboxEntry, SandboxError, Window};
 use crate::cluster::{Cluster, Place};
@@ -160,6 +162,23 @@ impl Sandboxes {
             ..Window::default()
         };
         super::text(self.read(agent, framework, task, path, window).await?).await
+    }
+
+    /// A client for running commands in the agent's containers.
+    ///
+    /// # Errors
+    /// [`SandboxesError::Away`] or [`SandboxesError::Gone`].
+    pub async fn containers(
+        &self,
+        agent: &AgentId,
+    ) -> Result<ContainersClient<Channel>, SandboxesError> {
+        let place = self.cluster.place(agent).await;
+        let place = place.map_err(SandboxesError::Away)?.ok_or_else(|| {
+            SandboxesError::Gone(format!("agent {agent} was removed from the cluster"))
+        })?;
+        let channel = crate::channel::connect(&place.url, "agent", "allot agent").await;
+        let client = ContainersClient::new(channel.map_err(SandboxesError::Away)?);
+        Ok(client.max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX))
     }
 
     /// Asks the agent at the address where it was found last, and then where it is now.

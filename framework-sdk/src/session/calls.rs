@@ -1,7 +1,9 @@
 //! What the framework says: [`Call`]s to wire messages.
 
+use allotment_proto::allot::ServiceDeclaration;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::{Reason, Source};
+use allotment_proto::scheduler;
 use allotment_types::{AgentId, OfferId, Resources, Role, Timestamp};
 
 use super::connection::Link;
@@ -23,6 +25,18 @@ impl Session {
                 }
             }
             out.push(Effect::Send(Box::new(call)));
+        }
+    }
+
+    pub(super) fn send_declaration(&self, services: &ServiceDeclaration, out: &mut Vec<Effect>) {
+        if let Some(framework) = self.framework.as_ref().filter(|_| self.is_subscribed()) {
+            out.push(Effect::Send(Box::new(scheduler::Call {
+                framework_id: Some(framework.into()),
+                r#type: Some(scheduler::call::Type::Request.into()),
+                request: Some(Box::default()),
+                declaration: Some(Box::new(services.clone())),
+                ..Default::default()
+            })));
         }
     }
 
@@ -92,7 +106,7 @@ impl Session {
             Call::Revive => self.suppressed = false,
             Call::Suppress => self.suppressed = true,
             Call::Acknowledge { task, uuid, .. } => {
-                self.data.forget(uuid);
+                self.data.forget(task, uuid);
                 self.acknowledged.insert(task.clone(), uuid.clone());
             }
             Call::Teardown => {

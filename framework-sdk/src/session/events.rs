@@ -284,6 +284,7 @@ impl Session {
     fn on_update(&mut self, mut status: mesos::TaskStatus, out: &mut Vec<Effect>) {
         let data = status.data.take();
         let check = status.check_status.take();
+        let lifecycle = status.lifecycle.take().map(|status| *status);
         let failed_step = status.failed_step.map(|_| status.failed_step());
         let addresses = wire::addresses(&status);
         let update = match wire::update(status) {
@@ -306,6 +307,8 @@ impl Session {
             return;
         }
         self.track_readiness(&update, out);
+        self.data
+            .track(&update, lifecycle, addresses.first().copied());
         self.data.keep(&update, data, addresses, check, failed_step);
         out.push(Effect::Deliver(Event::Update(update)));
     }

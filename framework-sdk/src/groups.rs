@@ -1,0 +1,57 @@
+//! Init tasks, restarts, probes and shared volumes for task groups.
+//!
+//! Set [`Lifecycle`] and [`SharedMount`] in a task's container, and [`SharedVolumes`] in the
+//! executor's ([`crate::extras::ExecutorExtras::container`]). Read a task's progress with
+//! [`crate::Scheduler::progress`].
+
+use std::net::IpAddr;
+
+pub use allotment_proto::allot::{
+    FilesReplaced, Lifecycle, LifecycleStatus, Probe, ProbeAction, ReplaceFiles, SharedMount,
+    SharedVolume, SharedVolumes, VolumeFiles,
+};
+use allotment_proto::features;
+use allotment_types::{AgentId, AttributeValue, ExecutorId};
+use prost::Message as _;
+
+use crate::{Call, Offer};
+
+/// The latest status of a task that has a [`Lifecycle`].
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Progress {
+    /// Its phase, restarts and readiness.
+    pub status: LifecycleStatus,
+    /// Its IP address, once it has one.
+    pub address: Option<IpAddr>,
+}
+
+impl Progress {
+    /// For tests of a framework's core.
+    pub const fn new(status: LifecycleStatus, address: Option<IpAddr>) -> Self {
+        Self { status, address }
+    }
+}
+
+/// Whether the offer's agent and the master support lifecycles and shared volumes.
+pub fn are_supported(offer: &Offer) -> bool {
+    offer.attributes.iter().any(|attribute| {
+        attribute.name == features::ATTRIBUTE
+            && matches!(&attribute.value, AttributeValue::Text(words)
+                if words.split(' ').any(|word| word == features::GROUPS))
+    })
+}
+
+/// The call that replaces a volume's files. Repeat it until [`files_replaced`] has the answer.
+pub fn replace_files(agent: AgentId, executor: ExecutorId, request: &ReplaceFiles) -> Call {
+    Call::Message {
+        agent,
+        executor,
+        data: request.encode_to_vec().into(),
+    }
+}
+
+/// Reads a [`crate::ExecutorNews::Message`] of the default executor.
+pub fn files_replaced(data: &[u8]) -> Option<FilesReplaced> {
+    FilesReplaced::decode(data).ok()
+}
