@@ -225,11 +225,10 @@ impl Checkpoint {
     pub fn held(&self) -> Resources {
         let total = self.resources.clone().unwrap_or_default();
         let mut held = Resources::EMPTY;
-        for executor in self.executors.values() {
-            held.add(&executor.resources().naming_volumes_of(&total));
-        }
-        for saved in self.tasks.values().filter(|saved| saved.is_live()) {
-            let resources = saved.resources().naming_volumes_of(&total);
+        let of_executors = self.executors.values().map(SavedExecutor::resources);
+        let live = self.tasks.values().filter(|saved| saved.is_live());
+        for resources in of_executors.chain(live.map(Saved::resources)) {
+            let resources = resources.naming_volumes_of(&total);
             held.add(&resources.unshared());
             let shared = resources.shared();
             held.add(&shared.minus(&held));

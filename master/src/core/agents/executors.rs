@@ -147,7 +147,12 @@ impl Core {
         ) else {
             return;
         };
-        pool.rest.subtract(&executor.grant.resources);
+        let backed = pool.take(&executor.grant.resources);
+        let unbacked = executor.grant.resources.minus(&backed);
+        if !unbacked.is_empty() {
+            let holder = (key.clone(), pool.role.clone());
+            agent.unbacked.entry(holder).or_default().add(&unbacked);
+        }
         pool.used.add(&executor.grant.resources);
         let message = format!(
             "launching executor {id} of {} on {} with {}",
@@ -168,19 +173,19 @@ impl Core {
         let Some(agent) = self.agents.get_mut(agent_id) else {
             return false;
         };
-        let Some(Executor { grant, .. }) = agent.executors.remove(key) else {
+        let Some(Executor { mut grant, .. }) = agent.executors.remove(key) else {
             return false;
         };
         agent.idle_since = self.out.now;
         agent.allocated.subtract(&grant.resources);
-        let allocatable = agent.is_allocatable() && !grant.resources.is_empty();
         if let Some(framework) = self.frameworks.get_mut(&key.0) {
             framework.n_executors = framework.n_executors.saturating_sub(1);
             if let Some(held) = framework.held.get_mut(&grant.role) {
                 held.allocated.subtract(&grant.resources);
             }
         }
-        if allocatable {
+        grant.resources = agent.settle(&key.0, &grant.role, &grant.resources);
+        if agent.is_allocatable() && !grant.resources.is_empty() {
             let now = self.out.now;
             self.allocator
                 .recover(now, agent_id, &grant, Recovery::Ended);

@@ -362,6 +362,66 @@ fn a_shared_volume_is_used_by_several_tasks_and_offered_while_it_is() {
 }
 
 #[test]
+fn default_executors_share_a_volume_until_the_last_has_ended() {
+    let mut c = Cluster::new();
+    let mut agent = c.agent("a", "cpus:4; mem:1024; disk:64");
+    let fw = able(&mut c, "web", &[capability::Type::SharedResources]);
+    let offer = c.only_offer_to(&fw);
+    let shared = volume().relotted(|lot| lot.with(|info| info.shared = true));
+    let executor_id = |id: &str| mesos::ExecutorId {
+        value: id.to_owned(),
+    };
+    let group = |id: &str| Operation {
+        r#type: Some(operation::Type::LaunchGroup.into()),
+        launch_group: Some(operation::LaunchGroup {
+            executor: mesos::ExecutorInfo {
+                r#type: Some(mesos::executor_info::Type::Default.into()),
+                executor_id: executor_id(id),
+                resources: convert::resources_to_wire(&shared, None),
+                ..Default::default()
+            },
+            task_group: mesos::TaskGroupInfo {
+                tasks: vec![task(id, &offer, "cpus:1")],
+            },
+        }),
+        ..Default::default()
+    };
+    let operations = vec![
+        group("early"),
+        operation(operation::Type::Reserve, &reserved("disk:64", "web")),
+        operation(operation::Type::Create, &shared),
+        group("one"),
+        group("two"),
+    ];
+    c.accepts_all(&fw, std::slice::from_ref(&offer), operations, Some(0.0));
+    assert!(c.status(&fw).message().contains("does not fit"));
+    told(&mut c, &mut agent);
+    let destroy = operation(operation::Type::Destroy, &shared);
+    for id in ["one", "two"] {
+        assert_eq!(c.launched(&agent), [id]);
+    }
+    for id in ["one", "two"] {
+        c.turn();
+        let offers = c.offers(&fw);
+        c.accepts_all(&fw, &offers, vec![destroy.clone()], Some(0.0));
+        assert!(c.rejected(&fw).contains("volume data is used"));
+        c.goes(&agent, &fw, id, TaskState::TaskFinished);
+        let ended = allot::ExecutorEnded {
+            framework_id: fw.info.id.clone().unwrap(),
+            executor_id: executor_id(id),
+            status: Some(0),
+        };
+        c.says(&agent, allot::agent_message::Message::ExecutorEnded(ended));
+        assert!(c.hears(&fw).failure.is_some());
+        c.check();
+    }
+    c.turn();
+    let offers = c.offers(&fw);
+    c.accepts_all(&fw, &offers, vec![destroy], Some(0.0));
+    assert!(told(&mut c, &mut agent).volumes().next().is_none());
+}
+
+#[test]
 fn operations_on_offers_that_are_gone_are_dropped_by_name() {
     let mut c = Cluster::new();
     c.agent("a", "cpus:4; mem:1024");

@@ -396,7 +396,7 @@ impl Core {
 impl Pool {
     /// Takes what a task needs; what there was of it. Of shared volumes there may be no copy left,
     /// and yet the task gets one.
-    fn take(&mut self, resources: &Resources) -> Resources {
+    pub(in super::super) fn take(&mut self, resources: &Resources) -> Resources {
         let mut backed = resources.clone();
         for shortfall in self.rest.shortfalls(resources) {
             backed = backed.filter(|name, lot| *name != shortfall.name || *lot != shortfall.lot);

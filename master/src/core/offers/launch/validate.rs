@@ -207,7 +207,7 @@ pub(super) fn together(
     let named = named(framework, agent, pool, executor).map_err(group)?;
     let mut needed = Resources::EMPTY;
     if let Some(new) = &named.1 {
-        needed.add(&new.grant.resources);
+        needed.add(&new.grant.resources.unshared());
     }
     let mut all: Vec<Asked> = Vec::with_capacity(tasks.len());
     for info in tasks {
@@ -353,10 +353,13 @@ fn named(
         max,
     })?;
     let resources = checked_resources(agent, pool, &info.resources)?;
-    if !resources.shared().is_empty() {
+    if !resources.shared().is_empty() && !is_default(info) {
         return Err(TaskFault::Unsupported(
-            "shared volumes in an executor's resources; assign them to its tasks",
+            "shared volumes in a custom executor's resources; assign them to its tasks",
         ));
+    }
+    if let Some(lacking) = pool.shared.shortfalls(&resources.shared()).first() {
+        return Err(TaskFault::TooBig(lacking.to_string()));
     }
     let executor = Executor {
         info: executors::completed(&framework.id, pool, info.clone()),
