@@ -442,6 +442,7 @@ impl RealAgent {
                 | Effect::AnswerNested { .. }
                 | Effect::RemoveNestedSandbox { .. }
                 | Effect::Shared { .. }
+                | Effect::ReleaseNetwork(_)
                 | Effect::Warn(_)
                 | Effect::Stopped => {}
             }

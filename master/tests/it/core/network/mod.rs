@@ -1,7 +1,9 @@
 //! The endpoint table, as agents see it. `site` has the language, and `replica` an agent's copy.
 
+mod declared;
 mod drain;
 mod histories;
+mod lifecycles;
 mod names;
 mod owners;
 mod replica;
