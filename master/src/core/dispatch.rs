@@ -103,6 +103,10 @@ impl Core {
                 if let Some(readiness) = &call.readiness {
                     self.on_readiness(id, readiness)?;
                 }
+                // network/declared/
+                if let Some(declaration) = call.declaration {
+                    self.on_declaration(id, *declaration)?;
+                }
                 if call.statement.is_none() || self.allocator.plan_settings().is_none() {
                     self.on_request_call(
                         id,

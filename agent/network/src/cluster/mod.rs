@@ -3,11 +3,12 @@
 //!
 //! - `table`: the rows, and the backends that follow from them; pure. `journal`: its copy on disk.
 //! - `install`: makes the host agree with it, through `routes` and `published`.
-//! - `dns`: the name server. `probe`: checks the tunnel.
+//! - `dns`: the name server, with the zones of `names`. `probe`: checks the tunnel.
 
 mod dns;
 mod install;
 mod journal;
+mod names;
 mod probe;
 mod published;
 mod routes;
@@ -16,6 +17,7 @@ pub(crate) mod table;
 mod tests;
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::Duration;
 
@@ -56,6 +58,8 @@ pub(crate) struct Cluster {
     installed: Mutex<Installed>,
     table: RwLock<Table>,
     offer: Mutex<Offer>,
+    /// A framework has declared services.
+    has_zones: AtomicBool,
     pub(crate) report: watch::Sender<NetworkReport>,
     /// `None` until the master has answered; then the subnet that it has set aside, if any.
     assigned: watch::Sender<Option<Option<Subnet>>>,
@@ -91,15 +95,18 @@ impl Cluster {
             recorded,
             installed: Mutex::new(Installed::new(Journal::new(folder))),
             assigned: watch::Sender::new(assigned(&table)),
+            has_zones: AtomicBool::new(!table.zones().is_empty()),
             table: RwLock::new(table),
             offer: Mutex::default(),
             report: watch::Sender::new(report),
         }
     }
 
-    /// Whether the agent has a gateway even without containers.
+    /// Whether the agent has a gateway even without containers. One on loopback needs it for
+    /// declared services, whose clients may all be on the host's network.
     pub(crate) fn is_eager(&self) -> bool {
-        self.settings.is_root && self.settings.address.is_some()
+        let has_zones = self.has_zones.load(Ordering::Relaxed);
+        self.settings.is_root && (self.settings.address.is_some() || has_zones)
     }
 
     /// Its end of the tunnel.
@@ -154,6 +161,8 @@ impl Cluster {
         drop(table);
         let table = self.table();
         self.assigned.send_replace(assigned(&table));
+        let has_zones = !table.zones().is_empty();
+        self.has_zones.store(has_zones, Ordering::Relaxed);
         self.install(agent, host, &table, &touched);
         self.record(host, &encoded, &table);
     }

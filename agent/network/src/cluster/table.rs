@@ -11,6 +11,7 @@ use allotment_proto::allot::{
     NetworkSettings, NetworkUpdate,
 };
 
+use super::names::Parents;
 use crate::request::Protocol;
 use crate::subnet::Subnet;
 
@@ -125,6 +126,11 @@ pub(crate) struct Table {
     pub(super) services_by_name: Index<String>,
     /// Services by their published ports, and by their virtual IP with all ports.
     pub(super) services_by_frontend: Index<Frontend>,
+    pub(super) parents: Parents,
+    /// A container has a row for each of its tasks, and for each declared service that it is in.
+    by_address: Index<u32>,
+    /// Addresses that have lost a row with backends, while another row still has them.
+    former_backends: BTreeSet<u32>,
 }
 
 impl Table {
@@ -133,18 +139,25 @@ impl Table {
         if update.reset() {
             self.stale_peers = self.peers.keys().cloned().collect();
             self.stale_endpoints = self.endpoints.keys().cloned().collect();
-            self.records.clear();
+            for name in std::mem::take(&mut self.records).keys() {
+                self.parents.set(name, false);
+            }
             for name in Vec::from_iter(self.services.keys().cloned()) {
                 self.put_service(&name, None, touched);
             }
         }
         self.settings = update.settings.or_else(|| self.settings.take());
         for name in &update.removed_records {
-            self.records.remove(name);
+            if self.records.remove(name).is_some() {
+                self.parents.set(name, false);
+            }
         }
-        let records = update.records.into_iter();
-        self.records
-            .extend(records.map(|record| (record.name.clone(), record)));
+        for record in update.records {
+            if !self.records.contains_key(&record.name) {
+                self.parents.set(&record.name, true);
+            }
+            self.records.insert(record.name.clone(), record);
+        }
         for name in &update.removed_services {
             self.put_service(name, None, touched);
         }
@@ -179,6 +192,7 @@ impl Table {
             let Some(service) = service else { continue };
             for alias in &service.names {
                 self.services_by_name.set(alias.clone(), name, is_present);
+                self.parents.set(alias, is_present);
             }
             let vip = service.vip.map(|vip| Frontend::AllPorts(vip.into()));
             let published = service.published.iter().filter_map(Frontend::read);
@@ -198,8 +212,8 @@ impl Table {
         }
         if old != new {
             if let Some(old) = &old {
-                self.note_end(old, new.as_ref(), touched);
                 self.index(old, false, touched);
+                self.note_end(old, new.as_ref(), touched);
             }
             if let Some(new) = &new {
                 self.index(new, true, touched);
@@ -208,15 +222,21 @@ impl Table {
         self.endpoints.extend(new.map(|new| (id.to_owned(), new)));
     }
 
-    fn note_end(&self, old: &NetworkEndpoint, new: Option<&NetworkEndpoint>, to: &mut Touched) {
+    fn note_end(&mut self, old: &NetworkEndpoint, new: Option<&NetworkEndpoint>, to: &mut Touched) {
         if old.ready() && !new.is_some_and(NetworkEndpoint::ready) {
             let may_be_udp = |front: &NetworkFrontend| front.is_udp() || front.port == 0;
             let backends = old.backends.iter().filter(|one| may_be_udp(&one.frontend));
             let sockets = backends.filter_map(|one| self.socket(old, one.port, one.host_port));
             to.withdrawn.extend(sockets);
         }
-        if new.is_none() && !old.backends.is_empty() {
-            to.exited.extend(old.address.map(Ipv4Addr::from));
+        let Some(address) = old.address.filter(|_| new.is_none()) else {
+            return;
+        };
+        if !old.backends.is_empty() {
+            self.former_backends.insert(address);
+        }
+        if !self.by_address.has(&address) && self.former_backends.remove(&address) {
+            to.exited.insert(address.into());
         }
     }
 
@@ -227,6 +247,10 @@ impl Table {
         let srv = srv.flat_map(|srv| srv.names.iter().chain([&srv.target]));
         for name in (endpoint.names.iter().chain(&endpoint.agent_names)).chain(srv) {
             self.by_name.set(name.clone(), id, is_present);
+            self.parents.set(name, is_present);
+        }
+        if let Some(address) = endpoint.address {
+            self.by_address.set(address, id, is_present);
         }
         for frontend in frontends(endpoint) {
             self.by_frontend.set(frontend, id, is_present);
@@ -286,6 +310,11 @@ impl Table {
             ..rows(false)
         };
         [rows(true), fresh]
+    }
+
+    /// The zones of declared services.
+    pub(super) fn zones(&self) -> &[String] {
+        self.settings.as_ref().map_or(&[], |all| &all.zones)
     }
 
     /// The row of this agent.

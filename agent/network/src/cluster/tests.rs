@@ -5,11 +5,13 @@ mod rows;
 
 use std::net::Ipv4Addr;
 
-use allotment_proto::allot::{NetworkEndpoint, NetworkPeer, NetworkSrv, NetworkUpdate};
+use allotment_proto::allot::{
+    NetworkEndpoint, NetworkPeer, NetworkRecord, NetworkSrv, NetworkUpdate,
+};
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};
 
-use super::dns::answer::{Client, Decision, decide};
+use super::dns::answer::{Client, Decision, decide, with_addresses};
 use super::journal::{self, Journal};
 use super::table::{Frontend, Table, Touched};
 use crate::request::Protocol;
@@ -73,7 +75,11 @@ fn ask_over(protocol: Protocol, table: &Table, name: &str, kind: RecordType) -> 
     match decide(table, &query.to_vec().unwrap(), &client) {
         Decision::Respond(bytes) => Some(Message::from_vec(&bytes).unwrap()),
         Decision::Forward(_) => None,
-        other => panic!("{other:?}"),
+        Decision::Resolve(query, lookup) => {
+            let found = (&lookup, [Ipv4Addr::new(192, 0, 2, 99)].into());
+            Some(Message::from_vec(&with_addresses(&query, found, &client)).unwrap())
+        }
+        Decision::Ignore => panic!("{name} was ignored"),
     }
 }
 
@@ -119,6 +125,93 @@ fn names_resolve_to_ready_endpoints_at_an_address_that_is_reachable() {
     }
     let backends = table.backends(Frontend::Published(None, Protocol::Tcp, 8082));
     assert_eq!(format!("{backends:?}"), "[10.213.2.2:80, 192.0.2.3:31000]");
+}
+
+#[test]
+fn a_zone_is_answered_without_forwarding_and_aliases_are_followed() {
+    use RecordType::{A, AAAA, SRV};
+    let alias = |name: &str, target: &str| NetworkRecord {
+        name: format!("{name}.ns.zone"),
+        hosts: Vec::new(),
+        alias_of: Some(target.to_owned()),
+    };
+    let of_vip = NetworkEndpoint {
+        id: "/web.ns.zone".to_owned(),
+        address: Some(VIP.into()),
+        ready: Some(true),
+        srv: vec![NetworkSrv {
+            names: vec!["_http._tcp.web.ns.zone".to_owned()],
+            target: "web.ns.zone".to_owned(),
+            port: Some(80),
+            host_port: None,
+        }],
+        ..NetworkEndpoint::default()
+    };
+    let mut update = NetworkUpdate {
+        services: vec![rows::service("web.ns.zone", VIP, &[])],
+        records: vec![
+            alias("in", "web.ns.zone"),
+            alias("out", "example.com"),
+            alias("twice", "out.ns.zone"),
+            alias("loop", "loop.ns.zone"),
+        ],
+        endpoints: vec![of_vip],
+        ..rows::reset(1)
+    };
+    update.settings.as_mut().unwrap().zones = vec!["zone".to_owned()];
+    let mut table = table([]);
+    table.apply(update.clone(), &mut Touched::default());
+    for (name, kind, expected) in [
+        ("web.ns.zone.", A, "NoError, 10.214.0.1"),
+        ("web.ns.zone.", AAAA, "NoError"),
+        (
+            "_http._tcp.web.ns.zone.",
+            SRV,
+            "NoError, 0 1 80 web.ns.zone., 10.214.0.1",
+        ),
+        ("_tcp.web.ns.zone.", A, "NoError"),
+        ("ns.zone.", A, "NoError"),
+        ("zone.", A, "NoError"),
+        ("example.com.ns.zone.", A, "NXDomain"),
+        ("tasks.web.ns.zone.", A, "NXDomain"),
+        ("in.ns.zone.", A, "NoError, web.ns.zone., 10.214.0.1"),
+        ("out.ns.zone.", AAAA, "NoError, example.com."),
+        (
+            "twice.ns.zone.",
+            A,
+            "NoError, out.ns.zone., example.com., 192.0.2.99",
+        ),
+        ("ozone.", A, "forwarded"),
+    ] {
+        assert_eq!(ask(&table, name, kind), expected, "{name}");
+    }
+    assert_eq!(ask(&table, "loop.ns.zone.", A).matches("loop").count(), 8);
+    let nothing = NetworkUpdate {
+        settings: update.settings,
+        complete: Some(true),
+        ..rows::reset(1)
+    };
+    table.apply(nothing, &mut Touched::default());
+    assert_eq!(ask(&table, "ns.zone.", A), "NXDomain");
+}
+
+#[test]
+fn connections_to_a_container_end_only_with_the_last_of_its_rows() {
+    let of_task = NetworkEndpoint {
+        id: "task".to_owned(),
+        backends: Vec::new(),
+        ..web(1, 2)
+    };
+    let mut table = table([web(1, 2), of_task]);
+    for (id, n_exited) in [("10.213.1.2", 0), ("task", 1)] {
+        let update = NetworkUpdate {
+            removed_endpoints: vec![id.to_owned()],
+            ..NetworkUpdate::default()
+        };
+        let mut touched = Touched::default();
+        table.apply(update, &mut touched);
+        assert_eq!(touched.exited.len(), n_exited, "{id}");
+    }
 }
 
 #[test]

@@ -218,6 +218,84 @@ fn a_published_port_reaches_a_backend_on_another_hosts_network() {
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
+fn an_agent_on_loopback_serves_declared_services_to_its_host_and_containers() {
+    needs_root();
+    let site = Site::new();
+    let mut settings = settings(site.folder.path());
+    settings.cluster = Some(ClusterSettings {
+        address: None,
+        is_root: true,
+        standby: Vec::new(),
+    });
+    let networks = site.wait(Networks::open(settings, &BTreeSet::new()));
+    let host = Host {
+        number: 1,
+        networks: Some(networks.unwrap()),
+        site,
+    };
+    host.follow(rows::reset(1));
+    assert!(!host.networks().may_serve_names());
+
+    let (api, idle) = (Ipv4Addr::new(10, 215, 0, 1), Ipv4Addr::new(10, 215, 0, 2));
+    let ports = [published(30080, false)];
+    let backend = |frontend| NetworkBackend {
+        frontend,
+        port: None,
+        host_port: Some(6443),
+    };
+    let mut update = NetworkUpdate {
+        peers: vec![NetworkPeer {
+            address: Some(Ipv4Addr::LOCALHOST.into()),
+            ..host.peer()
+        }],
+        services: vec![
+            rows::service("api.zone", api, &ports),
+            rows::service("idle.zone", idle, &[]),
+        ],
+        endpoints: vec![NetworkEndpoint {
+            address: None,
+            backends: [on_vip(api, 443), ports[0]].map(backend).into(),
+            ..web(host.gateway())
+        }],
+        ..rows::reset(1)
+    };
+    let settings = update.settings.as_mut().unwrap();
+    settings.zones = vec!["zone".to_owned()];
+    settings.vip_ranges.push(rows::range([10, 215, 0, 0], 16));
+    host.follow(update);
+    let machine = &host.site.machine;
+    machine.greet(6443);
+    assert!(machine.ask(Protocol::Tcp, api, 443).is_some());
+    let scope = Scope::default();
+    let dns = host.networks().cluster_dns(&scope);
+    assert_eq!(host.site.wait(dns).unwrap().servers, [host.gateway()]);
+
+    let (pod, address) = host.container("pod", None);
+    assert_eq!(
+        pod.namespace.ask(Protocol::Tcp, api, 443),
+        Some(address.into())
+    );
+    assert!(
+        machine
+            .ask(Protocol::Tcp, Ipv4Addr::LOCALHOST, 30080)
+            .is_some()
+    );
+    for from in [&pod.namespace, &host.site.client] {
+        assert!(
+            from.ask(Protocol::Tcp, crate::support::MACHINE, 30080)
+                .is_some()
+        );
+    }
+    for from in [&pod.namespace, machine] {
+        assert_eq!(refusal(from, (idle, 80)), ErrorKind::ConnectionRefused);
+    }
+    host.follow(endpoints([endpoint(address, &[on_vip(idle, 81)])]));
+    let hairpin = pod.namespace.ask(Protocol::Tcp, idle, 81);
+    assert_eq!(hairpin, Some(host.gateway().into()));
+}
+
+#[test]
+#[ignore = "needs root, iproute2 and nftables"]
 fn a_withdrawn_backend_keeps_its_connections_and_loses_its_udp_flows() {
     let cluster = Cluster::new();
     let [one, two] = &cluster.0;

@@ -41,16 +41,6 @@ pub(super) struct Use {
 }
 
 impl Use {
-    /// A volume that is mounted writable.
-    pub(super) fn mounted(volume: &Path) -> Self {
-        Self {
-            volume: volume.to_owned(),
-            is_linked: false,
-            read_only: false,
-            is_shared: false,
-        }
-    }
-
     /// The persistent volumes of a container, without external ones.
     pub(super) fn all(launch: &Launch, work_dir: &Path) -> Vec<Self> {
         let linked = launch.volumes.iter().map(|volume| Self {
@@ -155,6 +145,17 @@ impl VolumeOwners {
                 used.volume.display()
             )
         })
+    }
+
+    /// How a group uses a volume. Groups of one host user need no ACLs to share it, so it has those
+    /// only where other tasks have shared it that way. Blocks.
+    pub(super) fn use_by_group(&self, volume: &Path) -> Use {
+        Use {
+            volume: volume.to_owned(),
+            is_linked: false,
+            read_only: false,
+            is_shared: shared::linked_users(&self.work_dir, volume).is_some(),
+        }
     }
 
     fn try_claim(&self, used: &Use, container: &ContainerId, user: &User) -> io::Result<()> {

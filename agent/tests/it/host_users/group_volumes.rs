@@ -228,6 +228,32 @@ async fn persistent_data_keeps_its_owners_and_no_link_leads_out_of_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
+async fn two_groups_use_one_shared_persistent_volume_at_once() {
+    needs_root();
+    let (image, mut c) = (db_image().await, cluster(Mode::Isolated).await);
+    let [kept, _] = shared::shared_volume(&c).await;
+    for (id, other) in [("1001", "1002"), ("1002", "1001")] {
+        let data = Source::Persistent("data".to_owned());
+        let mut pod = executor(id, volumes(vec![("data", data)]));
+        pod.resources.clone_from(&kept);
+        let theirs = format!("/data/{other}");
+        let line = format!(
+            "touch /data/{id}; {}; stat -c %u {theirs}",
+            wait_for(&theirs)
+        );
+        let task = in_image(&image, &[("user", id)], of(A, shell(id, &line)));
+        let tasks = vec![mounting(&["data:/data"], task)];
+        c.master.tell(group(framework_id(), &pod, tasks)).await;
+    }
+    let work_dir = c.work_dir();
+    for (id, other) in [("1001", "1002\n"), ("1002", "1001\n")] {
+        assert_eq!(printed(&mut c.master, &work_dir, id, id).await, other);
+    }
+    c.agent.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn files_are_replaced_after_an_agent_restart_and_removed_after_a_crash() {
     needs_root();
     let (image, mut c) = (db_image().await, Apart::start(Mode::Isolated).await);

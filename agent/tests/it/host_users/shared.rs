@@ -9,7 +9,7 @@ use super::*;
 const READER: &str = "allot-team-c";
 
 /// Makes a shared volume of all of the agent's disk; as a writer and as a reader requests it.
-async fn shared_volume(c: &Cluster) -> [Vec<mesos::Resource>; 2] {
+pub(super) async fn shared_volume(c: &Cluster) -> [Vec<mesos::Resource>; 2] {
     let all = resources_from_wire(&c.registered.agent.resources).unwrap();
     let disk = all.filter(|name, _| *name == Name::DISK);
     let volume = disk

@@ -105,6 +105,7 @@ impl Core {
         self.withdraw_inverse_offers_of_framework(id);
         self.forget_operations(id);
         self.framework_removed(id);
+        self.review_declarer(id);
         self.shut_down_executors_of(id);
         self.kill_all_tasks(id);
     }

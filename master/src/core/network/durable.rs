@@ -17,6 +17,8 @@ pub const NAMESPACE: &str = "allotment/network";
 
 /// Keeps one commit far below the size of a log entry.
 const BATCH_MAX: usize = 100;
+/// A commit ends with the value that exceeds this.
+const BATCH_BYTES: usize = 512 * 1024;
 
 /// A value, whose key is `PREFIX` and a name.
 pub(super) trait Stored: Message + Default {
@@ -78,6 +80,39 @@ pub(super) struct PortClaim {
     pub(super) unused_since: Option<u64>,
 }
 
+/// By the id of the framework that declares services.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ZoneClaim {
+    #[prost(string, required, tag = "1")]
+    pub(super) name: String,
+    #[prost(message, required, tag = "2")]
+    pub(super) range: allot::Ipv4Range,
+    /// Whether each was granted.
+    #[prost(bool, required, tag = "3")]
+    pub(super) has_name: bool,
+    #[prost(bool, required, tag = "4")]
+    pub(super) has_range: bool,
+}
+
+/// By `FRAMEWORK/KEY`: a declared service, with the virtual IP and the ports that it was granted.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct DeclaredClaim {
+    #[prost(message, required, tag = "1")]
+    pub(super) service: allot::DeclaredService,
+    #[prost(fixed32, optional, tag = "2")]
+    pub(super) vip: Option<u32>,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) published: Vec<Frontend>,
+}
+
+impl Stored for ZoneClaim {
+    const PREFIX: &'static str = "zone/";
+}
+
+impl Stored for DeclaredClaim {
+    const PREFIX: &'static str = "declared/";
+}
+
 impl Stored for AgentClaim {
     const PREFIX: &'static str = "agent/";
 }
@@ -112,7 +147,13 @@ impl Writes {
         if self.0.is_empty() {
             return None;
         }
-        let batch = std::iter::from_fn(|| self.0.pop_first()).take(BATCH_MAX);
+        let mut n_bytes = 0;
+        let next = || {
+            let (key, value) = (n_bytes < BATCH_BYTES).then(|| self.0.pop_first())??;
+            n_bytes += value.as_ref().map_or(0, Bytes::len);
+            Some((key, value))
+        };
+        let batch = std::iter::from_fn(next).take(BATCH_MAX);
         let operation = |(key, value)| allot::StoreOperation {
             key,
             value,

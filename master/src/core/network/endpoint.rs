@@ -174,12 +174,12 @@ fn add_srv(row: &mut NetworkEndpoint, port: &Port, bases: &[(&str, &str)]) {
 }
 
 /// The name, unless it is too long for DNS.
-fn fitting(name: String) -> Option<String> {
+pub(super) fn fitting(name: String) -> Option<String> {
     (name.len() <= NAME_LEN_MAX && labels::is_dns_name(&name)).then_some(name)
 }
 
 /// FNV-1a, which is the same on every master and in every version.
-fn hash(text: &str) -> u64 {
+pub(super) fn hash(text: &str) -> u64 {
     text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     })

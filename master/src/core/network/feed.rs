@@ -75,6 +75,10 @@ impl Feed {
         }
     }
 
+    pub(super) fn reconfigure_all(&mut self) {
+        self.reconfigured.extend(self.subscribers.keys().cloned());
+    }
+
     pub(super) fn n_subscribers(&self) -> usize {
         self.subscribers.len()
     }
@@ -126,10 +130,12 @@ impl Core {
                         updates: &[allot::NetworkUpdate],
                         configure: bool| {
             let mut settings = configure.then(|| allot::NetworkSettings {
-                zones: Vec::new(),
+                zones: network.declared.names().cloned().collect(),
                 agent_id: id.to_string(),
                 subnet: network.subnets.assigned(id).map(range_to_wire),
-                vip_ranges: config.vip_ranges().map(range_to_wire).collect(),
+                vip_ranges: (config.vip_ranges().chain(network.declared.ranges()))
+                    .map(range_to_wire)
+                    .collect(),
                 tunnel_port: config.tunnel_port.into(),
             });
             for update in updates {

@@ -4,6 +4,7 @@
 //! - `tasks`: the handlers that keep members current. `admission`: the check of a launch.
 //! - `domains`: which principal owns a framework's names.
 //! - `service`, `services`, `aliases`, `vips`: virtual IPs, names and ports, with their owners.
+//! - `declared`: services whose names, virtual IPs and endpoints a framework chooses itself.
 //! - `subnets`: agents' reports and subnets. `peers`: the handlers for agents.
 //! - `table`: the rows and their changes. `feed`: subscribers, batches and delayed kills.
 //! - `durable`: the format in the store. `view`: the operator's view, and problems.
@@ -13,6 +14,7 @@
 
 mod admission;
 mod aliases;
+mod declared;
 mod domains;
 mod durable;
 mod endpoint;
@@ -40,6 +42,7 @@ use super::Core;
 use super::agents::agent::AgentState;
 use super::out::About;
 use super::registry::Namespace;
+use declared::Declarations;
 use domains::Domains;
 pub use durable::NAMESPACE;
 use durable::Writes;
@@ -100,6 +103,7 @@ impl Problem {
 pub(super) struct Network {
     domains: Domains,
     services: Services,
+    declared: Declarations,
     subnets: Subnets,
     table: Table,
     feed: Feed,
@@ -117,9 +121,11 @@ pub(super) struct Network {
 
 impl Network {
     pub(super) fn new(config: &NetworkConfig, stored: &Namespace) -> Self {
+        let mut services = Services::load(config, stored);
         Self {
             domains: Domains::load(stored),
-            services: Services::load(config, stored),
+            declared: Declarations::load(stored, &mut services),
+            services,
             subnets: Subnets::load(config, stored),
             table: Table::default(),
             feed: Feed::default(),
@@ -170,6 +176,7 @@ impl Core {
             .table
             .set_record("leader.mesos", host.clone().collect());
         network.table.set_record("master.mesos", host.collect());
+        self.recover_declarations();
         self.settle_network();
     }
 
@@ -184,6 +191,7 @@ impl Core {
     pub(super) fn note_framework_names(&mut self, id: &FrameworkId) {
         let info = self.frameworks.get(id).map(|framework| &framework.info);
         self.network.domains.set(id, info);
+        self.review_declarer(id);
     }
 
     pub(super) fn on_network_time(&mut self) {
@@ -205,6 +213,9 @@ impl Core {
                 self.rejoin(&id, &task);
             }
         }
+        if std::mem::take(&mut self.network.declared.has_released) {
+            self.retry_after_release();
+        }
         // Tasks that ask again can change services, but release nothing: this ends in two rounds.
         while self.network.services.is_unsettled() {
             let network = &mut self.network;
@@ -214,13 +225,20 @@ impl Core {
                 self.refresh_endpoint(&framework, &task);
             }
             if settled.has_released {
-                for (framework, task) in self.network.troubled.clone() {
-                    self.rejoin(&framework, &task);
-                }
+                self.retry_after_release();
             }
         }
         self.settle_peers();
         self.commit_network();
+        self.report_declared();
+    }
+
+    /// A port or a virtual IP has become free.
+    fn retry_after_release(&mut self) {
+        self.retry_declared();
+        for (framework, task) in self.network.troubled.clone() {
+            self.rejoin(&framework, &task);
+        }
     }
 
     fn commit_network(&mut self) {

@@ -28,6 +28,8 @@ pub(super) struct Services {
     names: Names,
     /// The service of each published port and protocol, whatever its address.
     publishers: BTreeMap<(u32, bool), String>,
+    /// The same for declared services.
+    declared: BTreeMap<(u32, bool), String>,
     expiries: BTreeSet<(Timestamp, String)>,
     touched: BTreeSet<String>,
     /// All tasks are known, so a service without members really has none.
@@ -48,6 +50,7 @@ impl Services {
             vips: Vips::new(config),
             names: Names::default(),
             publishers: BTreeMap::new(),
+            declared: BTreeMap::new(),
             expiries: BTreeSet::new(),
             touched: BTreeSet::new(),
             is_complete: false,
@@ -92,6 +95,12 @@ impl Services {
         name: &str,
         domain: &str,
     ) -> Result<(), String> {
+        if let Some(holder) = self.declared.get(&slot(port)) {
+            return Err(format!(
+                "port {port} is already published by the declared service {holder}; choose \
+                 another port, or remove it from that service"
+            ));
+        }
         let holder = self.publisher(port).filter(|holder| *holder != name);
         let Some((holder, service)) = holder.and_then(|holder| self.all.get_key_value(holder))
         else {
@@ -215,6 +224,17 @@ impl Services {
             (service.claim.ports).retain(|claim| slot(claim.frontend) != slot(port));
             self.touched.insert(previous);
         }
+    }
+
+    /// Gives a port to a declared service, after [`Self::may_publish`].
+    pub(super) fn hold_declared(&mut self, port: Frontend, key: &str) {
+        self.take_published(port, key);
+        self.publishers.remove(&slot(port));
+        self.declared.insert(slot(port), key.to_owned());
+    }
+
+    pub(super) fn release_declared(&mut self, port: Frontend) {
+        self.declared.remove(&slot(port));
     }
 
     pub(super) fn leave(&mut self, key: &TaskKey, membership: Membership) {

@@ -96,6 +96,17 @@ impl Subnets {
         self.agents.get(id)?.assigned
     }
 
+    /// The subnets that are set aside.
+    pub(super) fn all(&self) -> impl Iterator<Item = Ipv4Net> {
+        self.holders.keys().copied()
+    }
+
+    /// Sets the ranges of virtual IPs, in which no new subnet may lie.
+    pub(super) fn avoid(&mut self, vip_ranges: Vec<Ipv4Net>) {
+        self.vip_ranges = vip_ranges;
+        self.touched.extend(self.faulty.iter().cloned());
+    }
+
     pub(super) fn on_report(&mut self, id: &AgentId, mut report: NetworkReport) {
         report.machine = shortened(&report.machine, 256);
         report.routed.truncate(ROUTED_MAX);

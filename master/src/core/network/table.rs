@@ -138,6 +138,16 @@ impl Table {
         self.records.set(name, row, self.is_watched);
     }
 
+    /// Sets or removes a CNAME.
+    pub(super) fn set_alias(&mut self, name: &str, alias_of: Option<String>) {
+        let row = alias_of.is_some().then(|| NetworkRecord {
+            alias_of,
+            name: name.to_owned(),
+            hosts: Vec::new(),
+        });
+        self.records.set(name, row, self.is_watched);
+    }
+
     pub(super) fn has_changes(&self) -> bool {
         self.has_become_complete
             || !self.endpoints.dirty.is_empty()

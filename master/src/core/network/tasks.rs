@@ -106,7 +106,9 @@ impl Core {
 
     /// A task that is no member is running.
     pub(in super::super) fn name_later(&mut self, id: &FrameworkId, task_id: &TaskId) {
-        if self.network.table.is_watched() {
+        if self.network.declared.has_task(id, task_id) {
+            self.require_member(&(id.clone(), task_id.clone()));
+        } else if self.network.table.is_watched() {
             self.network
                 .slow_lane
                 .push(self.out.now, (id.clone(), task_id.clone()));
@@ -146,8 +148,9 @@ impl Core {
         let details = details::decode(details);
         let verdict = self.network.early_verdicts.remove(key);
         // Subscribers drop the agent's stale endpoints with this batch, so plain tasks cannot wait.
-        let is_needed =
-            verdict.is_some() || self.has_room_for_plain() && self.network.table.is_watched();
+        let is_needed = verdict.is_some()
+            || self.network.declared.has_task(&key.0, &key.1)
+            || self.has_room_for_plain() && self.network.table.is_watched();
         if let Some(member) = self.member(key, Some(&details), is_needed) {
             member.verdict = verdict.or(member.verdict);
             match details.statuses.last() {
@@ -182,6 +185,16 @@ impl Core {
             }
         }
         task.member.as_deref_mut()
+    }
+
+    /// Makes a plain task a member at once, because it is a declared endpoint.
+    pub(super) fn require_member(&mut self, key: &TaskKey) {
+        let framework = self.frameworks.get(&key.0);
+        let task = framework.and_then(|framework| framework.tasks.get(&key.1));
+        if task.is_some_and(|task| task.member.is_none() && task.holds) {
+            self.member(key, None, true);
+            self.refresh_endpoint(&key.0, &key.1);
+        }
     }
 
     fn has_room_for_plain(&self) -> bool {
@@ -328,8 +341,9 @@ impl Core {
         if row.is_some() || !member.spec.is_plain {
             network.table.set_endpoint(&member.id, row);
         } else if network.table.remove_endpoint_lazily(&member.id) {
-            network.slow_lane.push(now, key);
+            network.slow_lane.push(now, key.clone());
         }
         task.member = Some(member);
+        self.refresh_declared(&key);
     }
 }

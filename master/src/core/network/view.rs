@@ -52,6 +52,7 @@ impl Core {
             view.services.push(shown);
         }
         view.problems.extend(self.task_problems(troubled));
+        self.add_declared(&mut view, asked);
         if asked.is_none() {
             view.agents = self
                 .agents
@@ -278,18 +279,18 @@ fn public_problem(kind: &str, subject: &str, message: String) -> NetworkProblem 
     }
 }
 
-fn is_meant(service: &NetworkServiceView, asked: &str) -> bool {
+pub(super) fn is_meant(service: &NetworkServiceView, asked: &str) -> bool {
     let mut names = service.names.iter().chain([&service.name]);
     let is_start = |rest: &str| rest.is_empty() || rest.starts_with('.');
     service.vip.as_deref() == Some(asked)
         || names.any(|name| name.strip_prefix(asked).is_some_and(is_start))
 }
 
-fn dotted(address: u32) -> String {
+pub(super) fn dotted(address: u32) -> String {
     Ipv4Addr::from(address).to_string()
 }
 
-fn route(backend: &allot::NetworkBackend) -> String {
+pub(super) fn route(backend: &allot::NetworkBackend) -> String {
     let frontend = &backend.frontend;
     let to = match (backend.port, backend.host_port) {
         (Some(port), _) => port.to_string(),

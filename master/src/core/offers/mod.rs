@@ -355,7 +355,7 @@ impl Core {
     }
 }
 
-fn offers_event(
+pub(super) fn offers_event(
     offers: Vec<mesos::Offer>,
     plan: Option<Box<allot::PlanUpdate>>,
 ) -> scheduler::Event {

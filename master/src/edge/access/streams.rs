@@ -95,6 +95,11 @@ fn objects(call: &scheduler::Call) -> Vec<String> {
             .iter()
             .map(|kill| format!("task {}", kill.task_id.value)),
     );
+    objects.extend(
+        call.declaration
+            .iter()
+            .map(|declared| format!("zone {:.253}", declared.zone)),
+    );
     if call.r#type() == scheduler::call::Type::Teardown {
         objects.extend(
             call.framework_id
@@ -132,6 +137,9 @@ fn check(caller: &Caller, call: &mut scheduler::Call) -> Result<(), Denied> {
     }
     if let Some(update) = &mut call.update_framework {
         describes(caller, &mut update.framework_info)?;
+    }
+    if call.declaration.is_some() {
+        caller.may(Right::Run, Object::Cluster)?;
     }
     let operations = call.accept.iter().flat_map(|accept| &accept.operations);
     for operation in operations {
@@ -277,6 +285,20 @@ mod tests {
         }
         let anybody = checked(&Caller::anybody(), subscribe("ops", "root", Some("bob")));
         assert_eq!(anybody.denied, None);
+    }
+
+    #[test]
+    fn declaring_services_needs_run_on_the_whole_cluster() {
+        let call = scheduler::Call {
+            declaration: Some(Box::default()),
+            ..scheduler::Call::default()
+        };
+        assert!(
+            checked(&caller(&["run:eng"]), call.clone())
+                .denied
+                .is_some()
+        );
+        assert_eq!(checked(&caller(&["run"]), call).denied, None);
     }
 
     #[test]

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use allotment_proto::network::DOMAIN;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::rdata::{A, SRV};
+use hickory_proto::rr::rdata::{A, CNAME, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
+use crate::cluster::names::{is_below, is_built_in};
 use crate::cluster::table::Table;
 use crate::request::Protocol;
 
-/// Names below these are never forwarded.
-const ZONES: [&str; 3] = [DOMAIN, "mesos", "thisdcos.directory"];
+/// The longest chain of aliases that is followed.
+const ALIASES_MAX: usize = 8;
 const TTL_SECONDS: u32 = 5;
 /// The most endpoints in one response.
 const ENDPOINTS_MAX: usize = 1000;
@@ -34,10 +34,17 @@ pub(in crate::cluster) struct Client<'a> {
 pub(in crate::cluster) enum Decision {
     Respond(Vec<u8>),
     /// Resolve these host names, and pass their addresses to [`with_addresses`].
-    Resolve(Message, Vec<String>),
+    Resolve(Message, Lookup),
     /// Ask the host's name servers, and use [`failure`] if none responds.
     Forward(Message),
     Ignore,
+}
+
+/// Host names that stand for a name, and the aliases that led to them.
+#[derive(Debug)]
+pub(in crate::cluster) struct Lookup {
+    pub(super) hosts: Vec<String>,
+    aliases: Vec<String>,
 }
 
 /// The records of a name that exists.
@@ -47,6 +54,8 @@ struct Found<'a> {
     /// The target, its port and its address.
     services: BTreeSet<(&'a str, u16, Ipv4Addr)>,
     hosts: &'a [String],
+    /// The targets of CNAME records, in order. The other records are the last one's.
+    aliases: Vec<String>,
 }
 
 pub(in crate::cluster) fn decide(table: &Table, bytes: &[u8], client: &Client<'_>) -> Decision {
@@ -61,12 +70,8 @@ pub(in crate::cluster) fn decide(table: &Table, bytes: &[u8], client: &Client<'_
     };
     let name = question.name.to_ascii().to_ascii_lowercase();
     let name = name.trim_end_matches('.');
-    let is_in = |zone: &&str| {
-        name.strip_suffix(zone)
-            .is_some_and(|own| own.ends_with('.'))
-    };
-    let found = if ZONES.iter().any(is_in) {
-        find(table, name)
+    let found = if is_own(table, name) {
+        follow(table, name)
     } else {
         let mut names = expansions(name, client.search);
         match names.find_map(|name| find(table, &name)) {
@@ -78,9 +83,39 @@ pub(in crate::cluster) fn decide(table: &Table, bytes: &[u8], client: &Client<'_
         return Decision::Respond(encode(response(&query, ResponseCode::NXDomain), usize::MAX));
     };
     if !found.hosts.is_empty() && question.query_type == RecordType::A {
-        return Decision::Resolve(query, found.hosts.to_vec());
+        let (hosts, aliases) = (found.hosts.to_vec(), found.aliases);
+        return Decision::Resolve(query, Lookup { hosts, aliases });
     }
     Decision::Respond(respond(&query, &found, client))
+}
+
+/// Whether a name is never forwarded.
+fn is_own(table: &Table, name: &str) -> bool {
+    let mut zones = table.zones().iter();
+    is_built_in(name) || zones.any(|zone| name == zone || is_below(name, zone))
+}
+
+/// As [`find`], through aliases. The host's resolver is asked for a target outside the cluster.
+fn follow<'a>(table: &'a Table, name: &str) -> Option<Found<'a>> {
+    let target_of = |name: &str| table.records.get(name)?.alias_of.as_ref();
+    let Some(mut target) = target_of(name) else {
+        return find(table, name);
+    };
+    let mut aliases = vec![target.clone()];
+    while let Some(next) = target_of(target)
+        && aliases.len() < ALIASES_MAX
+    {
+        aliases.push(next.clone());
+        target = next;
+    }
+    let found = match is_own(table, target) {
+        true => find(table, target).unwrap_or_default(),
+        false => Found {
+            hosts: std::slice::from_ref(target),
+            ..Found::default()
+        },
+    };
+    Some(Found { aliases, ..found })
 }
 
 /// The full names that a short one may stand for. A name with dots is looked up in the client's
@@ -129,8 +164,12 @@ fn find<'a>(table: &'a Table, name: &str) -> Option<Found<'a>> {
             }
         }
     }
-    let service = name.strip_prefix("tasks.").unwrap_or(&name).to_owned();
+    let service = name.strip_prefix("tasks.").filter(|_| is_built_in(&name));
+    let service = service.unwrap_or(&name).to_owned();
+    let is_parent = table.parents.has(&name) && is_own(table, &name);
     let exists = !found.addresses.is_empty()
+        || is_parent
+        || table.zones().contains(&name)
         || table.by_name.has(&name)
         || table.records.contains_key(&name)
         || table.services_by_name.has(&service);
@@ -138,13 +177,14 @@ fn find<'a>(table: &'a Table, name: &str) -> Option<Found<'a>> {
 }
 
 /// The response for a name whose hosts have these addresses.
-pub(super) fn with_addresses(
+pub(in crate::cluster) fn with_addresses(
     query: &Message,
-    addresses: BTreeSet<Ipv4Addr>,
+    (lookup, addresses): (&Lookup, BTreeSet<Ipv4Addr>),
     client: &Client<'_>,
 ) -> Vec<u8> {
     let found = Found {
         addresses,
+        aliases: lookup.aliases.clone(),
         ..Found::default()
     };
     respond(query, &found, client)
@@ -168,13 +208,18 @@ fn respond(query: &Message, found: &Found<'_>, client: &Client<'_>) -> Vec<u8> {
         record(name, RData::A(A(address)))
     };
     for question in &query.queries {
-        let (name, kind) = (&question.name, question.query_type);
+        let (mut name, kind) = (question.name.clone(), question.query_type);
+        for target in found.aliases.iter().map_while(|target| parse(target)) {
+            response.add_answer(record(&name, RData::CNAME(CNAME(target.clone()))));
+            name = target;
+        }
+        let name = &name;
         if matches!(kind, RecordType::A | RecordType::ANY) {
             response.add_answers(found.addresses.iter().map(|address| a(name, *address)));
         }
         if matches!(kind, RecordType::SRV | RecordType::ANY) {
             for &(target, port, address) in &found.services {
-                let Ok(target) = Name::from_labels(target.split('.').map(str::as_bytes)) else {
+                let Some(target) = parse(target) else {
                     continue;
                 };
                 response.add_additional(a(&target, address));
@@ -183,13 +228,18 @@ fn respond(query: &Message, found: &Found<'_>, client: &Client<'_>) -> Vec<u8> {
         }
     }
     // Clients that take the first record spread over all of them.
-    let first = usize::from(query.metadata.id) % response.answers.len().max(1);
-    response.answers.rotate_left(first);
+    let records = response.answers.get_mut(found.aliases.len()..);
+    let records = records.unwrap_or_default();
+    records.rotate_left(usize::from(query.metadata.id) % records.len().max(1));
     let limit = match client.protocol {
         Protocol::Tcp => u16::MAX,
         Protocol::Udp => query.max_payload().min(DATAGRAM_MAX),
     };
     encode(response, limit.into())
+}
+
+fn parse(name: &str) -> Option<Name> {
+    Name::from_labels(name.split('.').map(str::as_bytes)).ok()
 }
 
 fn response(query: &Message, code: ResponseCode) -> Message {

@@ -157,18 +157,18 @@ impl Responder {
         let mut decision = Decision::Ignore;
         self.source
             .with_table(&mut |table| decision = answer::decide(table, bytes, &client));
-        let (query, hosts) = match decision {
+        let (query, lookup) = match decision {
             Decision::Ignore => return None,
             Decision::Respond(response) => return Some(response),
-            Decision::Resolve(query, hosts) => (query, Some(hosts)),
+            Decision::Resolve(query, lookup) => (query, Some(lookup)),
             Decision::Forward(query) => (query, None),
         };
         let ask = async {
             let _permit = self.waiting.try_acquire().ok()?;
-            match hosts {
-                Some(hosts) => Some(answer::with_addresses(
+            match lookup {
+                Some(lookup) => Some(answer::with_addresses(
                     &query,
-                    resolve(&hosts).await,
+                    (&lookup, resolve(&lookup.hosts).await),
                     &client,
                 )),
                 None => forward(bytes, protocol).await,

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use super::super::permissions::set_mode;
 use super::super::user::User;
-use super::super::volume_owner::{Use, VolumeOwners, is_unused, walk};
+use super::super::volume_owner::{VolumeOwners, is_unused, walk};
 use super::Owner;
 use crate::core::ContainerId;
 
@@ -38,7 +38,7 @@ pub(super) fn claim(volume: &Path, owners: &VolumeOwners, by: Claimant<'_>) -> i
         // Once it has its owner it no longer counts as new, even if the agent exits right then.
         open()?;
     }
-    let claimed = owners.claim(&Use::mounted(volume), by.container, by.root);
+    let claimed = owners.claim(&owners.use_by_group(volume), by.container, by.root);
     claimed.map_err(io::Error::other)?;
     if is_new {
         open()?;

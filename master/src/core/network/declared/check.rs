@@ -1,0 +1,165 @@
+//! What a declaration may contain. Each error has the cause, a semicolon, and the fix.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use allotment_proto::allot::{DeclaredEndpoint, DeclaredPort, DeclaredService, Ipv4Range};
+use allotment_proto::network::DOMAIN;
+use allotment_types::{AgentId, TaskId};
+use ipnet::Ipv4Net;
+use prost::Message;
+
+use super::super::super::offers::accept::truncated;
+use super::super::labels::{is_dns_name, protocol};
+use super::super::range_from_wire;
+
+/// The zones of the names that the master derives from tasks.
+const BUILT_IN: [&str; 3] = [DOMAIN, "mesos", "thisdcos.directory"];
+const ENDPOINTS_MAX: usize = 5000;
+/// Published ports count, too.
+const PORTS_MAX: usize = 256;
+/// Endpoints times ports, which every agent holds.
+const BACKENDS_MAX: usize = 128_000;
+/// A service is one value of the store.
+const BYTES_MAX: usize = 900 * 1024;
+
+fn is_name(name: &str) -> bool {
+    is_dns_name(name) && !name.bytes().any(|byte| byte.is_ascii_uppercase())
+}
+
+fn is_below(name: &str, zone: &str) -> bool {
+    name.strip_suffix(zone)
+        .is_some_and(|own| own.ends_with('.'))
+}
+
+/// Whether two zones have names in common.
+pub(super) fn nest(a: &str, b: &str) -> bool {
+    a == b || is_below(a, b) || is_below(b, a)
+}
+
+pub(super) fn zone(name: &str) -> Result<&str, String> {
+    let last = name.rsplit('.').next().unwrap_or_default();
+    if !is_name(name) || last.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(format!(
+            "the zone {:?} is invalid; use a DNS name in lower case, such as cluster.local",
+            truncated(name)
+        ));
+    }
+    match BUILT_IN.iter().find(|own| nest(own, name)) {
+        Some(own) => Err(format!(
+            "the zone {name} overlaps the cluster's own zone {own}; choose another"
+        )),
+        None => Ok(name),
+    }
+}
+
+pub(super) fn range(asked: &Ipv4Range) -> Result<Ipv4Net, String> {
+    let is_unicast = |range: &Ipv4Net| !matches!(range.addr().octets()[0], 0 | 127 | 224..);
+    let range = range_from_wire(asked).filter(|range| range.prefix_len() >= 8);
+    range.filter(is_unicast).ok_or_else(|| {
+        format!(
+            "the range {}/{} is invalid; use unicast addresses with a prefix length from 8 to \
+             32, such as 10.215.0.0/16",
+            Ipv4Addr::from(asked.address),
+            asked.prefix_length
+        )
+    })
+}
+
+pub(super) fn service(service: &DeclaredService, zone: &str) -> Result<(), String> {
+    let DeclaredService {
+        key,
+        ports,
+        endpoints,
+        ..
+    } = service;
+    if !is_name(key) || !is_below(key, zone) {
+        return Err(format!(
+            "the name is invalid or outside the zone; use a DNS name in lower case that ends in \
+             .{zone}"
+        ));
+    }
+    if let Some(target) = &service.alias_of {
+        if !is_dns_name(target.strip_suffix('.').unwrap_or(target)) {
+            return Err(format!(
+                "it is an alias of {:?}, which is no DNS name; correct that",
+                truncated(target)
+            ));
+        }
+        if service.vip.is_some() || !ports.is_empty() || !endpoints.is_empty() {
+            return Err("an alias has no virtual IP, ports or endpoints; omit them".to_owned());
+        }
+    }
+    let n_ports: usize = ports.iter().map(|port| 1 + port.published.len()).sum();
+    for (count, limit, what) in [
+        (endpoints.len(), ENDPOINTS_MAX, "endpoints"),
+        (n_ports, PORTS_MAX, "ports, including published ones"),
+        (n_ports * endpoints.len(), BACKENDS_MAX, "endpoint ports"),
+        (service.encoded_len(), BYTES_MAX, "bytes"),
+    ] {
+        if count > limit {
+            return Err(format!(
+                "it has {count} {what}, and the limit is {limit}; split the service"
+            ));
+        }
+    }
+    check_ports(ports, key)?;
+    endpoints.iter().try_for_each(|one| endpoint(one, service))
+}
+
+fn check_ports(ports: &[DeclaredPort], key: &str) -> Result<(), String> {
+    let mut seen = BTreeSet::new();
+    for port in ports {
+        let published = port.published.iter().map(|number| (*number, true));
+        for (number, is_published) in published.chain([(port.port, false)]) {
+            if !(1..=65535).contains(&number) {
+                return Err(format!(
+                    "the port {number} is invalid; use a number from 1 to 65535"
+                ));
+            }
+            if !seen.insert((number, port.is_udp(), is_published)) {
+                let protocol = protocol(port.is_udp());
+                return Err(format!(
+                    "the port {number}/{protocol} appears twice; remove one"
+                ));
+            }
+        }
+        if srv_name(port, key).is_some_and(|name| !is_name(&name) || port.name().contains('.')) {
+            return Err(format!(
+                "the port name {:?} gives no valid SRV name; use a short DNS label in lower case",
+                truncated(port.name())
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The name of a port's SRV records.
+pub(super) fn srv_name(port: &DeclaredPort, key: &str) -> Option<String> {
+    let name = Some(port.name()).filter(|name| !name.is_empty())?;
+    Some(format!("_{name}._{}.{key}", protocol(port.is_udp())))
+}
+
+fn endpoint(endpoint: &DeclaredEndpoint, service: &DeclaredService) -> Result<(), String> {
+    let invalid = |error| format!("an endpoint has an invalid id ({error}); correct it");
+    AgentId::parse(&endpoint.agent_id).map_err(invalid)?;
+    let task = endpoint.task_id.as_deref().map(TaskId::parse);
+    task.transpose().map_err(invalid)?;
+    let host = endpoint.hostname();
+    if !host.is_empty() && (host.contains('.') || !is_name(&format!("{host}.{}", service.key))) {
+        return Err(format!(
+            "an endpoint has the invalid host name {:?}; use one DNS label in lower case",
+            truncated(host)
+        ));
+    }
+    let targets = &endpoint.target_ports;
+    if targets.len() != service.ports.len() || targets.iter().any(|port| *port > 65535) {
+        return Err(format!(
+            "an endpoint has {} target ports for {} ports, or one above 65535; give one for each \
+             port, or 0",
+            targets.len(),
+            service.ports.len()
+        ));
+    }
+    Ok(())
+}

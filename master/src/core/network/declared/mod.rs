@@ -1,0 +1,286 @@
+//! Services whose names, virtual IPs and endpoints a framework declares (`allot/v1/declared.proto`).
+//!
+//! - This file: the call, and which framework has a zone and a range. `check`: what is valid.
+//! - `service`: one service's virtual IP and ports. `rows`: its rows in the table.
+//! - `view`: what operators and the framework see of them.
+//!
+//! A declaration is stored even where it conflicts with another, and takes effect when the conflict
+//! ends. What was granted is stored with it, so that a new leader decides the same.
+
+mod check;
+mod rows;
+mod service;
+mod view;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_proto::allot;
+use allotment_types::{FrameworkId, TaskId};
+use ipnet::Ipv4Net;
+
+use super::super::Core;
+use super::super::registry::Namespace;
+use super::durable::{self, DeclaredClaim, ZoneClaim};
+use super::services::Services;
+use super::{TaskKey, overlap, range_from_wire, range_to_wire};
+use service::Declared;
+
+/// A zone keeps the problems of this many services.
+const PROBLEMS_MAX: usize = 1000;
+
+#[derive(Debug, Default)]
+pub(super) struct Declarations {
+    zones: BTreeMap<FrameworkId, Zone>,
+    /// The size of all services in the store.
+    n_bytes: usize,
+    /// A port or a virtual IP has become free.
+    pub(super) has_released: bool,
+}
+
+/// What one framework has declared.
+#[derive(Debug, Default)]
+struct Zone {
+    claim: ZoneClaim,
+    services: BTreeMap<String, Declared>,
+    /// The service that has each virtual IP.
+    vips: BTreeMap<u32, String>,
+    /// The services and positions in which each task is an endpoint.
+    by_task: BTreeMap<TaskId, BTreeSet<(String, usize)>>,
+    /// The services that wait for a virtual IP or a port.
+    waiting: BTreeSet<String>,
+    /// By the service's key, which is empty for the zone and its range.
+    problems: BTreeMap<String, Vec<String>>,
+    /// The framework does not know the current problems.
+    has_news: bool,
+}
+
+impl Zone {
+    /// The range of its virtual IPs, if it was granted.
+    fn range(&self) -> Option<Ipv4Net> {
+        range_from_wire(&self.claim.range).filter(|_| self.claim.has_range)
+    }
+
+    fn note(&mut self, key: &str, problems: Vec<String>) {
+        let known = self.problems.get(key);
+        let is_full = known.is_none() && self.problems.len() >= PROBLEMS_MAX && !key.is_empty();
+        if is_full || known.map_or(&[][..], Vec::as_slice) == problems {
+            return;
+        }
+        self.has_news = true;
+        match problems.is_empty() {
+            true => self.problems.remove(key),
+            false => self.problems.insert(key.to_owned(), problems),
+        };
+    }
+}
+
+impl Declarations {
+    /// Restores what was granted. [`Core::recover_declarations`] then derives the rows.
+    pub(super) fn load(stored: &Namespace, ports: &mut Services) -> Self {
+        let mut all = Self::default();
+        for (id, claim) in durable::load::<ZoneClaim>(stored) {
+            let zone = Zone {
+                claim,
+                ..Zone::default()
+            };
+            all.zones
+                .extend(FrameworkId::parse(id).ok().map(|id| (id, zone)));
+        }
+        for (name, claim) in durable::load::<DeclaredClaim>(stored) {
+            let id = name.rsplit_once('/').map(|(id, _)| FrameworkId::parse(id));
+            let Some(zone) = id.and_then(|id| all.zones.get_mut(&id.ok()?)) else {
+                continue;
+            };
+            let key = claim.service.key.clone();
+            zone.vips.extend(claim.vip.map(|vip| (vip, key.clone())));
+            for port in &claim.published {
+                ports.hold_declared(*port, &key);
+            }
+            let service = Declared::new(claim);
+            all.n_bytes += service.size();
+            zone.services.insert(key, service);
+        }
+        all
+    }
+
+    /// The zones that agents answer for.
+    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+        let claims = self.zones.values().map(|zone| &zone.claim);
+        claims.filter(|c| c.has_name).map(|claim| &claim.name)
+    }
+
+    pub(super) fn ranges(&self) -> impl Iterator<Item = Ipv4Net> {
+        self.zones.values().filter_map(Zone::range)
+    }
+
+    /// Whether a task is an endpoint of a service.
+    pub(super) fn has_task(&self, id: &FrameworkId, task: &TaskId) -> bool {
+        let zone = self.zones.get(id);
+        zone.is_some_and(|zone| zone.by_task.contains_key(task))
+    }
+}
+
+impl Core {
+    /// `Call.declaration`. Only a malformed zone or range rejects the call.
+    pub(in super::super) fn on_declaration(
+        &mut self,
+        id: &FrameworkId,
+        declaration: allot::ServiceDeclaration,
+    ) -> Result<(), String> {
+        let name = check::zone(&declaration.zone)?;
+        let range = range_to_wire(check::range(&declaration.vip_range)?);
+        let zones = &self.network.declared.zones;
+        if zones.get(id).is_some_and(|zone| zone.claim.name != name) {
+            self.remove_zone(id);
+        }
+        let zone = self.network.declared.zones.entry(id.clone()).or_default();
+        let wanted = ZoneClaim {
+            name: name.to_owned(),
+            range,
+            has_name: zone.claim.has_name,
+            has_range: zone.claim.has_range && zone.claim.range == range,
+        };
+        let mut removed = declaration.removed;
+        let only = declaration.only.map(|only| BTreeSet::from_iter(only.keys));
+        let is_kept = |key: &String| only.as_ref().is_none_or(|only| only.contains(key));
+        if only.is_some() {
+            let keys = zone.services.keys().chain(zone.problems.keys());
+            removed.extend(keys.filter(|key| !is_kept(key)).cloned());
+        }
+        for key in removed.iter().filter(|key| !key.is_empty()) {
+            self.set_declared(id, key, None);
+        }
+        if self.grant_zone(id, wanted) {
+            self.review_zones();
+        }
+        for service in declaration.services {
+            if is_kept(&service.key) {
+                self.declare(id, service);
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the stored declarations take effect. An older leader may have removed frameworks.
+    pub(super) fn recover_declarations(&mut self) {
+        self.announce_zones();
+        for id in Vec::from_iter(self.network.declared.zones.keys().cloned()) {
+            self.review_declarer(&id);
+            self.redo_services(&id, |zone| zone.services.keys().cloned().collect());
+        }
+        self.review_zones();
+    }
+
+    /// A framework has subscribed, changed or been removed.
+    pub(in super::super) fn review_declarer(&mut self, id: &FrameworkId) {
+        if self.frameworks.get(id).is_none_or(|f| f.is_removed()) {
+            self.remove_zone(id);
+        } else if let Some(zone) = self.network.declared.zones.get_mut(id) {
+            zone.has_news = true;
+        }
+    }
+
+    /// A task's state or address may have changed.
+    pub(super) fn refresh_declared(&mut self, (id, task): &TaskKey) {
+        let zone = self.network.declared.zones.get(id);
+        let places = zone.and_then(|zone| zone.by_task.get(task)).cloned();
+        for (key, index) in places.into_iter().flatten() {
+            self.refresh_declared_row(id, &key, index);
+        }
+    }
+
+    /// Lets waiting services ask again after a release.
+    pub(super) fn retry_declared(&mut self) {
+        for id in Vec::from_iter(self.network.declared.zones.keys().cloned()) {
+            self.redo_services(&id, |zone| zone.waiting.iter().cloned().collect());
+        }
+    }
+
+    fn redo_services(&mut self, id: &FrameworkId, keys: fn(&Zone) -> Vec<String>) {
+        let zone = self.network.declared.zones.get(id);
+        for key in zone.map(keys).unwrap_or_default() {
+            let zone = self.network.declared.zones.get(id);
+            let service = zone.and_then(|zone| zone.services.get(&key));
+            let service = service.map(|service| service.claim.service.clone());
+            self.set_declared(id, &key, service);
+        }
+    }
+
+    fn remove_zone(&mut self, id: &FrameworkId) {
+        let Some(zone) = self.network.declared.zones.get(id) else {
+            return;
+        };
+        for key in Vec::from_iter(zone.services.keys().cloned()) {
+            self.set_declared(id, &key, None);
+        }
+        self.network.declared.zones.remove(id);
+        self.network.writes.put::<ZoneClaim>(id.as_str(), None);
+        self.announce_zones();
+        self.review_zones();
+    }
+
+    /// Grants the zones and ranges that are free now.
+    fn review_zones(&mut self) {
+        let zones = self.network.declared.zones.iter();
+        for (id, claim) in Vec::from_iter(zones.map(|(id, zone)| (id.clone(), zone.claim.clone())))
+        {
+            self.grant_zone(&id, claim);
+        }
+    }
+
+    /// Gives a framework what it can have of `wanted`. Returns whether its claim has changed.
+    fn grant_zone(&mut self, id: &FrameworkId, mut wanted: ZoneClaim) -> bool {
+        let conflict = self.zone_conflict(id, &wanted);
+        wanted.has_name = conflict.is_none();
+        let conflict = conflict.or_else(|| self.range_conflict(id, &wanted));
+        wanted.has_range = conflict.is_none();
+        let Some(zone) = self.network.declared.zones.get_mut(id) else {
+            return false;
+        };
+        zone.note("", Vec::from_iter(conflict));
+        if zone.claim == wanted {
+            return false;
+        }
+        self.network.writes.put(id.as_str(), Some(&wanted));
+        zone.claim = wanted;
+        zone.has_news = true;
+        self.announce_zones();
+        self.redo_services(id, |zone| zone.services.keys().cloned().collect());
+        true
+    }
+
+    fn zone_conflict(&self, id: &FrameworkId, wanted: &ZoneClaim) -> Option<String> {
+        let zones = self.network.declared.zones.iter();
+        let mut held = zones.filter(|(other, zone)| *other != id && zone.claim.has_name);
+        let (owner, zone) = held.find(|(_, zone)| check::nest(&zone.claim.name, &wanted.name))?;
+        Some(format!(
+            "the zone {} overlaps the zone {} of framework {owner}, so none of its services \
+             exists; choose another zone, or run `allot framework remove {owner}`",
+            wanted.name, zone.claim.name
+        ))
+    }
+
+    fn range_conflict(&self, id: &FrameworkId, wanted: &ZoneClaim) -> Option<String> {
+        let range = range_from_wire(&wanted.range)?;
+        let others = self.network.declared.zones.iter();
+        let declared = others.filter_map(|(other, zone)| zone.range().filter(|_| other != id));
+        let vips = self.config.network.vip_ranges().chain(declared);
+        // Agents get no subnet in a range that was granted.
+        let subnets = self.network.subnets.all().filter(|_| !wanted.has_range);
+        let mut taken = (vips.map(|taken| (taken, "the virtual IP range")))
+            .chain(subnets.map(|taken| (taken, "an agent's subnet")));
+        let (taken, what) = taken.find(|(taken, _)| overlap(*taken, range))?;
+        Some(format!(
+            "the range {range} overlaps {what} {taken}, so its services have no virtual IPs; \
+             choose another range"
+        ))
+    }
+
+    /// The zones or their ranges have changed.
+    fn announce_zones(&mut self) {
+        let network = &mut self.network;
+        let ranges = self.config.network.vip_ranges();
+        (network.subnets).avoid(ranges.chain(network.declared.ranges()).collect());
+        network.feed.reconfigure_all();
+    }
+}

@@ -1,0 +1,188 @@
+//! The rows of a declared service in the endpoint table.
+//!
+//! Each of its endpoints has a row of its own, beside the task's, because a task can be ready in
+//! one service and not in another. The ids start with a slash, which no task's row does.
+
+use allotment_proto::allot::{
+    DeclaredEndpoint, NetworkBackend, NetworkEndpoint, NetworkService, NetworkSrv,
+};
+use allotment_types::{FrameworkId, TaskId};
+
+use super::super::super::Core;
+use super::super::durable::DeclaredClaim;
+use super::super::endpoint::{fitting, hash};
+use super::super::labels::Frontend;
+use super::super::member::{Member, Stage};
+use super::super::table::Table;
+use super::check::srv_name;
+use super::service::published;
+
+/// Why an endpoint gets no connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Withheld {
+    /// It has no row.
+    Absent(&'static str),
+    NotReady(&'static str),
+}
+
+/// Sets or removes the rows that do not depend on endpoints.
+pub(super) fn set_service(table: &mut Table, key: &str, claim: Option<&DeclaredClaim>) {
+    let target = claim.and_then(|claim| claim.service.alias_of.as_deref());
+    let normal = |name: &str| name.trim_end_matches('.').to_ascii_lowercase();
+    table.set_alias(key, target.map(normal));
+    let claim = claim.filter(|_| target.is_none());
+    let service = claim.map(|claim| NetworkService {
+        name: key.to_owned(),
+        vip: claim.vip,
+        names: vec![key.to_owned()],
+        published: Vec::from_iter(claim.published.iter().filter_map(|p| p.to_wire(None))),
+    });
+    table.set_service(key, service);
+    let id = format!("/{key}");
+    table.set_endpoint(&id, claim.and_then(|claim| vip_row(&id, claim)));
+}
+
+/// The SRV records that lead to the virtual IP, as an endpoint on no agent.
+fn vip_row(id: &str, claim: &DeclaredClaim) -> Option<NetworkEndpoint> {
+    let (vip, key) = (claim.vip?, &claim.service.key);
+    let records = claim.service.ports.iter().filter_map(|port| {
+        Some(NetworkSrv {
+            names: vec![srv_name(port, key)?],
+            target: key.clone(),
+            port: Some(port.port),
+            host_port: None,
+        })
+    });
+    let srv = Vec::from_iter(records);
+    (!srv.is_empty()).then(|| NetworkEndpoint {
+        id: id.to_owned(),
+        address: Some(vip),
+        ready: Some(true),
+        srv,
+        ..NetworkEndpoint::default()
+    })
+}
+
+/// `member` is the endpoint's task, if it has one.
+fn row(
+    id: &str,
+    (claim, endpoint): (&DeclaredClaim, &DeclaredEndpoint),
+    member: Option<&Member>,
+    is_ready: bool,
+) -> NetworkEndpoint {
+    let (service, key) = (&claim.service, &claim.service.key);
+    let address = member.and_then(|member| member.address);
+    let mut row = NetworkEndpoint {
+        id: id.to_owned(),
+        agent_id: endpoint.agent_id.clone(),
+        address: address.map(u32::from),
+        ready: Some(is_ready),
+        ..NetworkEndpoint::default()
+    };
+    let host = Some(endpoint.hostname()).filter(|host| !host.is_empty());
+    let own_name = host.map(|host| format!("{host}.{key}"));
+    let has_key = is_ready && service.vip.is_none();
+    row.names.extend(has_key.then(|| key.clone()));
+    row.names.extend(own_name.clone().filter(|_| is_ready));
+    let target = own_name.or_else(|| {
+        let dashed = address.map(|address| address.to_string().replace('.', "-"));
+        let label = dashed.unwrap_or_else(|| format!("{:016x}", hash(id)));
+        fitting(format!("{label}.{key}"))
+    });
+    let ports = service.ports.iter().zip(&endpoint.target_ports);
+    for (port, &number) in ports.filter(|(_, number)| **number != 0) {
+        let (inside, on_host) = match member.filter(|_| address.is_some()) {
+            Some(member) => (Some(number), member.spec.mapped(number, port.is_udp())),
+            None => (None, Some(number)),
+        };
+        let granted = published(port).filter(|port| claim.published.contains(port));
+        let frontends = granted.chain([Frontend::on_vip(port.port, port.is_udp())]);
+        let backends = frontends.filter_map(|frontend| {
+            Some(NetworkBackend {
+                frontend: frontend.to_wire(claim.vip)?,
+                port: inside,
+                host_port: on_host,
+            })
+        });
+        row.backends.extend(backends);
+        if let (true, Some(name), Some(target)) = (has_key, srv_name(port, key), &target) {
+            row.srv.push(NetworkSrv {
+                names: vec![name],
+                target: target.clone(),
+                port: inside,
+                host_port: on_host.filter(|_| inside.is_none()),
+            });
+        }
+    }
+    row
+}
+
+impl Core {
+    /// An endpoint's task, and what keeps connections from it.
+    pub(super) fn declared_state(
+        &self,
+        id: &FrameworkId,
+        endpoint: &DeclaredEndpoint,
+    ) -> (Option<&Member>, Option<Withheld>) {
+        let denied = Withheld::NotReady("not ready according to its framework");
+        let denied = (!endpoint.ready()).then_some(denied);
+        let Some(task) = &endpoint.task_id else {
+            return (None, denied);
+        };
+        let task = TaskId::parse(task).ok();
+        let task = task.and_then(|task| self.frameworks.get(id)?.tasks.get(&task));
+        let task = task.filter(|task| task.holds && task.agent.as_str() == endpoint.agent_id);
+        let found = task.and_then(|task| Some((task, task.member.as_deref()?)));
+        let Some((task, member)) = found.filter(|(_, member)| member.stage != Stage::Ended) else {
+            let why = "its task has ended, is unreachable, or is not on this agent";
+            return (None, Some(Withheld::Absent(why)));
+        };
+        let withheld = if member.spec.has_own_network && member.address.is_none() {
+            Some(Withheld::Absent("waiting for its address"))
+        } else if task.kill.is_some() || member.stage == Stage::Killing {
+            Some(Withheld::NotReady("being killed"))
+        } else {
+            denied
+        };
+        (Some(member), withheld)
+    }
+
+    pub(super) fn refresh_declared_row(&mut self, id: &FrameworkId, key: &str, index: usize) {
+        let zone = self.network.declared.zones.get(id);
+        let found = zone
+            .and_then(|zone| zone.services.get(key))
+            .and_then(|one| {
+                let endpoint = one.claim.service.endpoints.get(index)?;
+                Some((&one.claim, endpoint, one.row_ids.get(index)?.clone()))
+            });
+        let Some((claim, endpoint, row_id)) = found else {
+            return;
+        };
+        let new = match self.declared_state(id, endpoint) {
+            (_, Some(Withheld::Absent(_))) => None,
+            (member, withheld) => Some(row(&row_id, (claim, endpoint), member, withheld.is_none())),
+        };
+        let task = endpoint.task_id.clone();
+        self.set_declared_row((id, task.as_deref()), &row_id, new);
+    }
+
+    /// If this withdraws a backend, a kill of its task waits until agents have applied that.
+    pub(super) fn set_declared_row(
+        &mut self,
+        (id, task): (&FrameworkId, Option<&str>),
+        row_id: &str,
+        new: Option<NetworkEndpoint>,
+    ) {
+        let network = &mut self.network;
+        let serves = |row: &NetworkEndpoint| row.ready() && !row.backends.is_empty();
+        if network.table.endpoint(row_id).is_some_and(serves)
+            && !new.as_ref().is_some_and(serves)
+            && let Some(task) = task.and_then(|task| TaskId::parse(task).ok())
+            && let Some(framework) = self.frameworks.get_mut(id)
+            && let Some(member) = (framework.tasks.get_mut(&task)).and_then(|t| t.member.as_mut())
+        {
+            member.withdrawal = Some(network.feed.withdrawal(self.out.now));
+        }
+        network.table.set_endpoint(row_id, new);
+    }
+}

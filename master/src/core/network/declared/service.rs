@@ -1,0 +1,251 @@
+//! One declared service: what it is granted, and what is stored of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use allotment_proto::allot::{DeclaredPort, DeclaredService};
+use allotment_types::{FrameworkId, TaskId};
+use prost::Message;
+
+use super::super::super::Core;
+use super::super::super::offers::accept::truncated;
+use super::super::durable::DeclaredClaim;
+use super::super::labels::{Frontend, NAME_LEN_MAX};
+use super::{Zone, check, rows};
+
+/// Of one framework.
+const SERVICES_MAX: usize = 20_000;
+/// Of all frameworks. The rest of the store's namespace is for subnets and other services.
+const BYTES_MAX: usize = 40 << 20;
+/// For a service's key in the store and what it is granted.
+const OVERHEAD: usize = 512;
+
+#[derive(Debug)]
+pub(super) struct Declared {
+    pub(super) claim: DeclaredClaim,
+    /// The id of each endpoint's row. Empty while it has no rows.
+    pub(super) row_ids: Vec<String>,
+}
+
+impl Declared {
+    pub(super) const fn new(claim: DeclaredClaim) -> Self {
+        Self {
+            claim,
+            row_ids: Vec::new(),
+        }
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.claim.service.encoded_len() + OVERHEAD
+    }
+
+    /// Its endpoints' tasks, each with its position.
+    pub(super) fn tasks(&self) -> impl Iterator<Item = (usize, TaskId)> {
+        let endpoints = self.claim.service.endpoints.iter().enumerate();
+        endpoints.filter_map(|(at, one)| Some((at, TaskId::parse(one.task_id.as_ref()?).ok()?)))
+    }
+
+    /// An id stays the same when other endpoints come and go.
+    fn name_rows(&mut self) {
+        let service = &self.claim.service;
+        let mut counts = BTreeMap::new();
+        for endpoint in &service.endpoints {
+            let (agent, task) = (&endpoint.agent_id, endpoint.task_id());
+            let count: &mut usize = counts.entry((agent, task)).or_default();
+            *count += 1;
+            (self.row_ids).push(format!("/{}/{agent}/{task}/{count}", service.key));
+        }
+    }
+}
+
+/// The ports of every agent that lead to a port.
+pub(super) fn published(port: &DeclaredPort) -> impl Iterator<Item = Frontend> {
+    port.published.iter().map(|number| Frontend {
+        is_published: true,
+        ..Frontend::on_vip(*number, port.is_udp())
+    })
+}
+
+impl Core {
+    /// Replaces the service with this one's key. An invalid one only removes the old one.
+    pub(super) fn declare(&mut self, id: &FrameworkId, service: DeclaredService) {
+        let all = &self.network.declared;
+        let Some(zone) = all.zones.get(id) else {
+            return;
+        };
+        let key = match service.key.len() {
+            1..=NAME_LEN_MAX => service.key.clone(),
+            _ => format!("{:?}", truncated(&service.key)),
+        };
+        let old = zone.services.get(&key);
+        if old.is_some_and(|old| old.claim.service == service) && !zone.waiting.contains(&key) {
+            return;
+        }
+        let n_bytes = all.n_bytes - old.map_or(0, Declared::size);
+        let checked = check::service(&service, &zone.claim.name).and_then(|()| {
+            if old.is_none() && zone.services.len() >= SERVICES_MAX {
+                return Err(format!(
+                    "the framework has reached the limit of {SERVICES_MAX} services; remove others"
+                ));
+            }
+            if n_bytes + service.encoded_len() + OVERHEAD > BYTES_MAX {
+                return Err(format!(
+                    "the cluster's declared services would exceed {BYTES_MAX} bytes; remove others"
+                ));
+            }
+            Ok(())
+        });
+        let Err(why) = checked else {
+            return self.set_declared(id, &key, Some(service));
+        };
+        if old.is_some() {
+            self.set_declared(id, &key, None);
+        }
+        if let Some(zone) = self.network.declared.zones.get_mut(id) {
+            zone.note(&key, vec![why]);
+        }
+    }
+
+    /// Sets or removes a valid service. It keeps what it had, and gets what is free.
+    pub(super) fn set_declared(
+        &mut self,
+        id: &FrameworkId,
+        key: &str,
+        new: Option<DeclaredService>,
+    ) {
+        let Some(zone) = self.network.declared.zones.get(id) else {
+            return;
+        };
+        let has_name = zone.claim.has_name;
+        let mut problems = Vec::new();
+        let new = new.map(|service| {
+            let mut new = Declared::new(self.grant_service(id, zone, service, &mut problems));
+            if has_name {
+                new.name_rows();
+            }
+            new
+        });
+        let network = &mut self.network;
+        let Some(zone) = network.declared.zones.get_mut(id) else {
+            return;
+        };
+        match problems.is_empty() {
+            true => zone.waiting.remove(key),
+            false => zone.waiting.insert(key.to_owned()),
+        };
+        zone.note(key, problems);
+        let old = zone.services.remove(key);
+        let [had, has] = [&old, &new].map(|service| service.as_ref().map(|one| &one.claim));
+        if had.is_none() && has.is_none() {
+            return;
+        }
+        if had != has {
+            network.writes.put(&format!("{id}/{key}"), has);
+        }
+        if let Some(old) = &old {
+            zone.unindex(old);
+            network.declared.n_bytes -= old.size();
+            let (vip, ports) = has.map_or((None, &[][..]), |new| (new.vip, &new.published[..]));
+            let mut has_released = old.claim.vip.is_some() && old.claim.vip != vip;
+            for port in old.claim.published.iter().filter(|p| !ports.contains(p)) {
+                network.services.release_declared(*port);
+                has_released = true;
+            }
+            network.declared.has_released |= has_released;
+        }
+        if let Some(new) = &new {
+            zone.index(new);
+            network.declared.n_bytes += new.size();
+            for port in &new.claim.published {
+                network.services.hold_declared(*port, key);
+            }
+        }
+        // Without the zone, the rows of this key are another framework's.
+        if has_name {
+            rows::set_service(&mut network.table, key, has);
+        }
+        let kept = BTreeSet::from_iter(new.iter().flat_map(|new| &new.row_ids));
+        let mut gone = Vec::new();
+        if let Some(old) = &old {
+            let rows = old.row_ids.iter().zip(&old.claim.service.endpoints);
+            gone.extend(rows.filter(|(row, _)| !kept.contains(row)));
+        }
+        let n_rows = kept.len();
+        let tasks = Vec::from_iter(new.iter().flat_map(Declared::tasks));
+        zone.services.extend(new.map(|new| (key.to_owned(), new)));
+        for (row, endpoint) in gone {
+            self.set_declared_row((id, endpoint.task_id.as_deref()), row, None);
+        }
+        for (_, task) in tasks {
+            self.require_member(&(id.clone(), task));
+        }
+        for index in 0..n_rows {
+            self.refresh_declared_row(id, key, index);
+        }
+    }
+
+    /// What a service can have now. Notes why it cannot have the rest.
+    fn grant_service(
+        &self,
+        id: &FrameworkId,
+        zone: &Zone,
+        service: DeclaredService,
+        problems: &mut Vec<String>,
+    ) -> DeclaredClaim {
+        let key = &service.key;
+        let vip = service.vip.zip(zone.range()).and_then(|(vip, range)| {
+            let shown = Ipv4Addr::from(vip);
+            let why = match zone.vips.get(&vip).filter(|holder| *holder != key) {
+                _ if !range.contains(&shown) => format!("is outside the range {range}"),
+                Some(holder) => format!("belongs to service {holder}"),
+                None => return Some(vip),
+            };
+            problems.push(format!("virtual IP {shown} {why}; choose another address"));
+            None
+        });
+        let had = zone.services.get(key).map(|old| &old.claim.published);
+        let domain = self.network.domains.own(id).unwrap_or_default();
+        let mut is_granted = |port: &Frontend| {
+            // An agent that joins later must not take a port from a running service.
+            if had.is_some_and(|had| had.contains(port)) {
+                return true;
+            }
+            let taken = self.network.services.may_publish(*port, key, domain).err();
+            let why = taken.or_else(|| self.port_clash(*port));
+            why.map(|why| problems.push(why)).is_none()
+        };
+        let ports = service.ports.iter().flat_map(published);
+        let ports = ports.filter(|port| zone.claim.has_name && is_granted(port));
+        DeclaredClaim {
+            vip,
+            published: ports.collect(),
+            service,
+        }
+    }
+}
+
+impl Zone {
+    fn index(&mut self, service: &Declared) {
+        let key = &service.claim.service.key;
+        self.vips
+            .extend(service.claim.vip.map(|vip| (vip, key.clone())));
+        for (index, task) in service.tasks() {
+            let places = self.by_task.entry(task).or_default();
+            places.insert((key.clone(), index));
+        }
+    }
+
+    fn unindex(&mut self, service: &Declared) {
+        if let Some(vip) = service.claim.vip {
+            self.vips.remove(&vip);
+        }
+        for (index, task) in service.tasks() {
+            if let Some(places) = self.by_task.get_mut(&task) {
+                places.remove(&(service.claim.service.key.clone(), index));
+                if places.is_empty() {
+                    self.by_task.remove(&task);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Declared services and their problems, for operators and for their frameworks.
+
+use allotment_proto::allot::{
+    self, DeclaredEndpoint, NetworkEndpointView, NetworkProblem, NetworkServiceView, NetworkView,
+    service_problems,
+};
+use allotment_proto::network::dns_label;
+use allotment_types::{AgentId, FrameworkId, TaskId};
+
+use super::super::super::Core;
+use super::super::super::offers::offers_event;
+use super::super::super::tasks::task::Task;
+use super::super::super::views::count;
+use super::super::view::{dotted, is_meant, route};
+use super::PROBLEMS_MAX;
+use super::rows::Withheld;
+use super::service::Declared;
+
+impl Core {
+    /// Sends each framework all of its problems, if they have changed.
+    pub(in super::super) fn report_declared(&mut self) {
+        for (id, zone) in &mut self.network.declared.zones {
+            if !std::mem::take(&mut zone.has_news) {
+                continue;
+            }
+            let Some(conn) = self.frameworks.get(id).and_then(|f| f.conn()) else {
+                continue;
+            };
+            let problems = zone.problems.iter().flat_map(|(key, messages)| {
+                messages.iter().map(|message| service_problems::Problem {
+                    key: key.clone(),
+                    message: message.clone(),
+                })
+            });
+            let problems = problems.take(PROBLEMS_MAX).collect();
+            let plan = allot::PlanUpdate {
+                service_problems: Some(allot::ServiceProblems { problems }),
+                ..Default::default()
+            };
+            let event = offers_event(Vec::new(), Some(Box::new(plan)));
+            self.out.send_framework(conn, event);
+        }
+    }
+
+    /// Adds all declared services, or the ones that are `asked` for with their endpoints.
+    pub(in super::super) fn add_declared(&self, view: &mut NetworkView, asked: Option<&str>) {
+        let ranges = self.network.declared.ranges();
+        view.vip_ranges.extend(ranges.map(|r| r.to_string()));
+        for (id, zone) in &self.network.declared.zones {
+            let first = view.services.len();
+            for service in zone.services.values().filter(|_| zone.claim.has_name) {
+                let mut shown = self.declared_view(id, service);
+                if asked.is_some_and(|asked| !is_meant(&shown, asked)) {
+                    continue;
+                }
+                if asked.is_some() {
+                    let rows = service.claim.service.endpoints.iter().zip(&service.row_ids);
+                    let rows = rows.map(|(one, row)| self.declared_endpoint_view(id, one, row));
+                    shown.endpoints = rows.collect();
+                }
+                view.services.push(shown);
+            }
+            // They are in the order of their keys.
+            let shown = view.services.get(first..).unwrap_or_default();
+            for (key, messages) in &zone.problems {
+                let found = shown.binary_search_by(|service| service.name.cmp(key));
+                let service = found.ok().and_then(|at| shown.get(at));
+                if service.is_none() && asked.is_some() {
+                    continue;
+                }
+                let subject = if key.is_empty() {
+                    &zone.claim.name
+                } else {
+                    key
+                };
+                view.problems
+                    .extend(messages.iter().map(|message| NetworkProblem {
+                        kind: "declared".to_owned(),
+                        subject: subject.clone(),
+                        message: message.clone(),
+                        role: Some(service.map(|s| s.role.clone()).unwrap_or_default()),
+                        task_id: service.map(|service| service.task_id.clone()),
+                    }));
+            }
+        }
+    }
+
+    fn task_of(&self, id: &FrameworkId, endpoint: &DeclaredEndpoint) -> Option<&Task> {
+        let task = TaskId::parse(endpoint.task_id.as_ref()?).ok()?;
+        self.frameworks.get(id)?.tasks.get(&task)
+    }
+
+    /// It has the role of its first task. Without one, only cluster-wide viewers see it.
+    fn declared_view(&self, id: &FrameworkId, service: &Declared) -> NetworkServiceView {
+        let claim = &service.claim;
+        let endpoints = claim.service.endpoints.iter();
+        let ready = (endpoints.clone()).filter(|one| self.declared_state(id, one).1.is_none());
+        let first = (endpoints.clone()).find_map(|one| Some((one, self.task_of(id, one)?)));
+        let framework = self.frameworks.get(id);
+        NetworkServiceView {
+            name: claim.service.key.clone(),
+            names: vec![claim.service.key.clone()],
+            vip: claim.vip.map(dotted),
+            published: claim.published.iter().map(ToString::to_string).collect(),
+            framework: (framework.map(|f| dns_label(&f.info.name))).unwrap_or_default(),
+            role: (first.map(|(_, task)| task.grant.role.to_string())).unwrap_or_default(),
+            backends_ready: count(ready.count()),
+            backends: count(endpoints.len()),
+            unused_since: None,
+            endpoints: Vec::new(),
+            task_id: (first.map(|(one, _)| one.task_id().to_owned())).unwrap_or_default(),
+        }
+    }
+
+    fn declared_endpoint_view(
+        &self,
+        id: &FrameworkId,
+        endpoint: &DeclaredEndpoint,
+        row_id: &str,
+    ) -> NetworkEndpointView {
+        let (member, withheld) = self.declared_state(id, endpoint);
+        let task = self.task_of(id, endpoint);
+        let agent = AgentId::parse(&endpoint.agent_id).ok();
+        let agent = agent.and_then(|agent| self.agents.get(&agent));
+        let row = self.network.table.endpoint(row_id);
+        NetworkEndpointView {
+            task_id: endpoint.task_id().to_owned(),
+            role: (task.map(|task| task.grant.role.to_string())).unwrap_or_default(),
+            owner: task.and_then(|task| task.owner.as_deref().map(str::to_owned)),
+            agent_id: endpoint.agent_id.clone(),
+            hostname: (agent.map(|agent| agent.hostname.to_string())).unwrap_or_default(),
+            address: member.and_then(|member| Some(member.address?.to_string())),
+            ports: row
+                .iter()
+                .flat_map(|row| &row.backends)
+                .map(route)
+                .collect(),
+            ready: withheld.is_none(),
+            reason: withheld
+                .map(|(Withheld::Absent(why) | Withheld::NotReady(why))| why.to_owned()),
+        }
+    }
+}
