@@ -178,7 +178,10 @@ fn files_are_replaced_until_the_volumes_end_with_their_executor() {
     a.acknowledged_update("t", TaskState::TaskRunning);
     a.dies_and_returns();
     a.is_back();
-    assert_eq!(a.core.runs_with_shared_volumes(), [run.clone()]);
+    assert_eq!(
+        a.core.runs_with_shared_volumes(),
+        std::slice::from_ref(&run)
+    );
     a.effects.clear();
 
     for (volume, path, why) in [("w", "a", "no `files` volume"), ("v", "/a", "relative")] {

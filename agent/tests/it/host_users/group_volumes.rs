@@ -331,6 +331,39 @@ async fn files_are_replaced_after_an_agent_restart_and_removed_after_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root or user namespaces"]
+async fn volumes_outlast_a_restart_of_their_only_task() {
+    let image = db_image().await;
+    let mut c = Cluster::with(Mode::Isolated, |config| {
+        config.isolation = allotment_agent::Config::default().isolation;
+    })
+    .await;
+    let conf = Source::Files(files(&[("dir/a", "a\n", 0o644)]));
+    let shared = SharedVolumes {
+        fs_group: Some(2000),
+        share_ipc: Some(true),
+        ..volumes(vec![("work", empty(None)), ("conf", conf)])
+    };
+    let line = "cat /conf/dir/a /work/pinned/a >> /work/log
+                test -e /work/ran || { touch /work/ran; exit 1; }; cat /work/log";
+    let mounts = ["conf:/conf", "conf/dir:/work/pinned", "work/sub:/work"];
+    let mut task = mounting(&mounts, in_image(&image, &[], of(A, shell("t", line))));
+    let lifecycle = task
+        .container
+        .as_mut()
+        .unwrap()
+        .lifecycle
+        .insert(Box::default());
+    lifecycle.set_restart(allot::lifecycle::Restart::OnFailure);
+    let (pod, work_dir) = (executor("pod", shared), c.work_dir());
+    c.master.tell(group(framework_id(), &pod, vec![task])).await;
+    let out = printed(&mut c.master, &work_dir, "pod", "t").await;
+    assert_eq!(out, "a\na\na\na\n");
+    is_removed(&work_dir).await;
+    c.agent.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
 async fn a_task_in_its_executors_network_has_its_own_names_and_sysctls() {
     needs_root();
