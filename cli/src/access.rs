@@ -100,7 +100,7 @@ pub(crate) async fn list(ctx: &Context) -> anyhow::Result<AccessView> {
     Ok(answer.map_err(|status| ctx.refused(&status))?.into_inner())
 }
 
-async fn change(ctx: &Context, change: Change) -> anyhow::Result<ChangeAccessResponse> {
+pub(crate) async fn change(ctx: &Context, change: Change) -> anyhow::Result<ChangeAccessResponse> {
     let change = Some(change);
     let answer = client(ctx)
         .await?

@@ -9,8 +9,8 @@ use futures_util::FutureExt as _;
 use crate::context::{self, COMMON, Connection, Context};
 use crate::{
     access, app, completions, condor, demo, doctor, events, framework, frameworks, help, image,
-    job, local, manual, network, node, output, pool, role, roles, run, serve, setup, sim, task,
-    top, usage, why,
+    job, kubernetes, local, manual, network, node, output, pool, role, roles, run, serve, setup,
+    sim, task, top, usage, why,
 };
 
 /// A cluster manager in the two-level style of Apache Mesos.
@@ -65,6 +65,8 @@ enum Command {
     App(app::Args),
     /// Submit and manage batch jobs
     Job(job::Args),
+    /// Run Kubernetes workloads with kubectl and helm
+    Kubernetes(Box<kubernetes::Args>),
     /// List, drain and manage nodes (agents)
     Node(node::Args),
     /// Manage pools of agents that grow with demand (autoscaling)
@@ -164,6 +166,9 @@ impl Command {
         if let Self::Master(args) = self {
             return args.serves();
         }
+        if let Self::Kubernetes(args) = self {
+            return args.serves();
+        }
         if let Self::Shipped(args) = self {
             return args.serves();
         }
@@ -241,6 +246,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Run(args) => run::run(&ctx, args).boxed_local(),
         Command::App(args) => app::run(&ctx, args).boxed_local(),
         Command::Job(args) => job::run(&ctx, args).boxed_local(),
+        Command::Kubernetes(args) => kubernetes::run(&ctx, *args).boxed_local(),
         Command::Node(args) => node::run(&ctx, args).boxed_local(),
         Command::Pool(args) => pool::run(&ctx, args).boxed_local(),
         Command::Network(args) => network::run(&ctx, args).boxed_local(),

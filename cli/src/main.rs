@@ -32,6 +32,7 @@ mod help;
 mod http;
 mod image;
 mod job;
+mod kubernetes;
 mod leader;
 mod local;
 mod logging;

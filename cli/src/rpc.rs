@@ -32,6 +32,7 @@ pub(crate) enum Peer {
     Batch,
     Spark,
     Pools,
+    Kubernetes,
     /// Any framework that is registered with the master.
     Framework,
 }
@@ -42,9 +43,12 @@ impl Peer {
         match self {
             Self::Master => Kind::Master,
             Self::Agent => Kind::Agent,
-            Self::Services | Self::Batch | Self::Spark | Self::Pools | Self::Framework => {
-                Kind::Program
-            }
+            Self::Services
+            | Self::Batch
+            | Self::Spark
+            | Self::Pools
+            | Self::Kubernetes
+            | Self::Framework => Kind::Program,
         }
     }
 
@@ -80,6 +84,10 @@ impl Peer {
             Self::Pools => (
                 "the controller of pools",
                 "start it with `allot local` or `allot pools`",
+            ),
+            Self::Kubernetes => (
+                "the Kubernetes framework",
+                "an administrator starts it with `allot kubernetes up`",
             ),
             Self::Spark => (
                 "the Spark framework",

@@ -1,1 +1,19 @@
-//! The Kubernetes framework.
+//! The Kubernetes framework: agents as nodes, and pods as task groups.
+//!
+//! Upstream's control plane runs unmodified. This crate replaces the kubelet, kube-proxy, the
+//! cluster's DNS and a volume provisioner.
+//!
+//! - `spec`: converts Kubernetes objects to tasks and back; pure functions.
+//! - `core`: the state and all decisions; pure.
+//! - `edge`: the process, with its watches and servers.
+//! - [`plane`]: the control plane's certificates, apps and backups, for `allot kubernetes`.
+
+mod core;
+mod edge;
+pub mod plane;
+mod spec;
+
+pub use edge::{Config, Login, start};
+
+/// The framework's name, and the role, app group and secret path of the control plane.
+pub const NAME: &str = "kubernetes";

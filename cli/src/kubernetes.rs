@@ -1,0 +1,156 @@
+//! `allot kubernetes`: upstream's control plane as apps, and the framework that supplies its nodes.
+
+mod apps;
+mod backup;
+mod config;
+mod down;
+mod up;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use allotment_framework_sdk::runtime::{Descriptor, StartError};
+use allotment_kubernetes::plane::Installation;
+use allotment_kubernetes::{Config, NAME};
+use allotment_proto::allot::SecretPath;
+use allotment_proto::allot::secrets_client::SecretsClient;
+use anyhow::Context as _;
+
+use crate::context::Context;
+use crate::exit::Failure;
+use crate::roles::framework::Flags;
+use crate::roles::{self, Role};
+
+/// The secret with the settings and keys.
+const INSTALLATION: &str = "/kubernetes/installation";
+
+/// Only for the defaults of the common flags: `allot local` and `allot setup` do not run it.
+const DESCRIPTOR: Descriptor = Descriptor {
+    name: NAME,
+    about: "",
+    port: 6447,
+    is_port_fixed: true,
+    unit: "",
+    start: |_| {
+        Box::pin(async {
+            Err(StartError::Framework(anyhow::anyhow!(
+                "run `allot kubernetes up`"
+            )))
+        })
+    },
+};
+
+/// Arguments of `allot kubernetes`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Start or update the control plane, and write an administrator's kubeconfig
+    ///
+    /// Example: `allot kubernetes up --binaries /opt/kubernetes/bin`
+    Up(up::Args),
+    /// Stop the control plane and all pods; objects and volumes remain
+    ///
+    /// Example: `allot kubernetes down`
+    Down(down::Args),
+    /// Write a kubeconfig that uses your Allotment login and permissions
+    ///
+    /// Example: `allot kubernetes config --kubeconfig team.conf`
+    Config(config::Target),
+    /// Print a token for kubectl, which runs this command by itself
+    ///
+    /// Example: `allot kubernetes token`
+    Token,
+    /// Save all Kubernetes objects, including Secrets, to a file
+    ///
+    /// Example: `allot kubernetes backup objects.backup`
+    Backup {
+        /// The file to write
+        file: PathBuf,
+    },
+    /// Replace all Kubernetes objects with those of a backup
+    ///
+    /// Example: `allot kubernetes restore objects.backup`
+    Restore {
+        /// A file from `allot kubernetes backup`
+        file: PathBuf,
+    },
+    /// Run the framework; `allot kubernetes up` starts this as an app
+    ///
+    /// Example: `allot kubernetes serve --config framework.json --data data`
+    #[command(mut_arg("port", |arg| arg.help("Listen on this port [default: 6447]")))]
+    #[command(mut_arg("role", |arg| arg.help("Subscribe in this role [default: kubernetes]")))]
+    Serve(Box<Serve>),
+}
+
+#[derive(Debug, clap::Args)]
+struct Serve {
+    /// Read the control plane's keys and addresses from this file
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+    /// Keep the framework's certificate in this directory
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+impl Args {
+    /// Whether the command is a server.
+    pub(crate) const fn serves(&self) -> bool {
+        matches!(self.command, Command::Serve(_))
+    }
+}
+
+/// Runs the command.
+pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+    match args.command {
+        Command::Up(args) => up::run(ctx, args).await?,
+        Command::Down(args) => down::run(ctx, &args).await?,
+        Command::Config(target) => config::for_user(ctx, &target).await?,
+        Command::Token => config::token(ctx).await?,
+        Command::Backup { file } => backup::save(ctx, &file).await?,
+        Command::Restore { file } => backup::restore(ctx, &file).await?,
+        Command::Serve(args) => {
+            let (launch, common) = args.flags.launch(ctx, &DESCRIPTOR, args.data).await?;
+            let config = Config {
+                launch,
+                file: args.config,
+            };
+            let start = async |config| {
+                allotment_kubernetes::start(config)
+                    .await
+                    .map(Role::Framework)
+            };
+            return roles::serve(&common, config, start).await;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The stored settings and keys, if `up` has run.
+async fn find_installation(ctx: &Context) -> anyhow::Result<Option<Installation>> {
+    let path = INSTALLATION.to_owned();
+    match SecretsClient::new(ctx.leader().await?)
+        .get(SecretPath { path })
+        .await
+    {
+        Ok(found) => serde_json::from_slice(&found.into_inner().value).with_context(|| {
+            format!("the secret {INSTALLATION} is damaged; restore it, or delete it to start again")
+        }),
+        Err(status) if status.code() == tonic::Code::NotFound => Ok(None),
+        Err(status) => Err(ctx.refused(&status)),
+    }
+}
+
+async fn installation(ctx: &Context) -> anyhow::Result<Installation> {
+    let missing =
+        "this cluster has no Kubernetes control plane; start one with `allot kubernetes up`";
+    Ok(find_installation(ctx)
+        .await?
+        .ok_or_else(|| Failure::NotFound(missing.to_owned()))?)
+}

@@ -1,0 +1,167 @@
+//! The control plane's apps, through the API of *services*.
+
+use std::time::Duration;
+
+use allotment_kubernetes::NAME;
+use allotment_kubernetes::plane::{Installation, PROGRAMS};
+use hyper::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::http::{self, Reply};
+use crate::output;
+use crate::rpc::Peer;
+
+const POLL: Duration = Duration::from_millis(200);
+/// How long a wait stays silent.
+const NOTE_AFTER: Duration = Duration::from_secs(15);
+/// How long stopping or restarting the programs may take.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// All apps, etcd first.
+pub(super) fn names() -> Vec<&'static str> {
+    PROGRAMS.into_iter().chain(["framework"]).collect()
+}
+
+pub(super) struct Apps {
+    url: String,
+}
+
+impl Apps {
+    pub(super) async fn find(ctx: &Context) -> anyhow::Result<Self> {
+        Ok(Self {
+            url: ctx.services_url().await?,
+        })
+    }
+
+    async fn ask(
+        &self,
+        method: Method,
+        target: &str,
+        body: Option<&Value>,
+    ) -> anyhow::Result<Reply> {
+        let body = body.map(|body| body.to_string().into());
+        http::request(
+            Peer::Services,
+            method,
+            &format!("{}{target}", self.url),
+            body,
+        )
+        .await
+    }
+
+    pub(super) async fn put(&self, group: &Value) -> anyhow::Result<()> {
+        let target = format!("/v2/groups/{NAME}?force=true");
+        let reply = self.ask(Method::PUT, &target, Some(group));
+        reply.await?.ok().map(drop)
+    }
+
+    pub(super) async fn delete(&self) -> anyhow::Result<()> {
+        let reply = self
+            .ask(
+                Method::DELETE,
+                &format!("/v2/groups/{NAME}?force=true"),
+                None,
+            )
+            .await?;
+        if reply.status == StatusCode::NOT_FOUND {
+            return Ok(());
+        }
+        reply.ok().map(drop)
+    }
+
+    /// The apps that exist.
+    async fn list(&self) -> anyhow::Result<Vec<Value>> {
+        let target = format!(
+            "/v2/apps?id=/{NAME}/&embed=apps.lastTaskFailure&embed=apps.deployments&embed=apps.counts"
+        );
+        let all: Value = self.ask(Method::GET, &target, None).await?.ok()?.json()?;
+        let own = |app: &&Value| {
+            app["id"]
+                .as_str()
+                .is_some_and(|id| id.starts_with(&format!("/{NAME}/")))
+        };
+        Ok(all["apps"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(own)
+            .cloned()
+            .collect())
+    }
+
+    /// Sets the instances of some apps, and waits for that.
+    pub(super) async fn scale(&self, names: &[&str], instances: u32) -> anyhow::Result<()> {
+        for app in self.list().await? {
+            let id = app["id"].as_str().unwrap_or_default();
+            if names.iter().any(|name| id.rsplit('/').next() == Some(name)) {
+                let body = json!({ "instances": instances });
+                self.ask(
+                    Method::PUT,
+                    &format!("/v2/apps{id}?force=true"),
+                    Some(&body),
+                )
+                .await?
+                .ok()?;
+            }
+        }
+        wait(TIMEOUT, async || self.unsettled().await).await
+    }
+
+    /// What is wrong with the first app that does not run as it should.
+    async fn unsettled(&self) -> anyhow::Result<Option<String>> {
+        let is_settled = |app: &Value| {
+            app["tasksRunning"] == app["instances"]
+                && app["deployments"].as_array().is_none_or(Vec::is_empty)
+        };
+        Ok(self
+            .list()
+            .await?
+            .into_iter()
+            .find(|app| !is_settled(app))
+            .map(|app| {
+                let id = app["id"].as_str().unwrap_or_default();
+                match app["lastTaskFailure"]["message"]
+                    .as_str()
+                    .filter(|_| app["lastTaskFailure"]["version"] == app["version"])
+                {
+                    Some(failure) => {
+                        format!("the app {id} has failed: {failure}; see `allot app logs {id}`")
+                    }
+                    None => format!("the app {id} is not ready; see `allot why {id}`"),
+                }
+            }))
+    }
+
+    /// Waits until pods can run.
+    pub(super) async fn await_ready(
+        &self,
+        installation: &Installation,
+        limit: Duration,
+    ) -> anyhow::Result<()> {
+        let check = async || match self.unsettled().await? {
+            Some(problem) => Ok(Some(problem)),
+            None => installation.unready().await,
+        };
+        wait(limit, check).await
+    }
+}
+
+/// Polls until `check` finds no problem.
+pub(super) async fn wait(
+    limit: Duration,
+    mut check: impl AsyncFnMut() -> anyhow::Result<Option<String>>,
+) -> anyhow::Result<()> {
+    let (start, mut told) = (tokio::time::Instant::now(), Vec::new());
+    while let Some(problem) = check().await? {
+        if start.elapsed() >= limit {
+            anyhow::bail!("gave up after {} s: {problem}", limit.as_secs());
+        }
+        if start.elapsed() >= NOTE_AFTER && !told.contains(&problem) {
+            output::note(&format!("waiting: {problem}"));
+            told.push(problem);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,201 @@
+//! A pod up to its launch: checks, its place in the queue, and its tasks.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use allotment_framework_sdk::{AgentId, Timestamp};
+
+use super::pod::{Run, Uid};
+use super::queue::Step;
+use super::{Core, Response, Work};
+use crate::spec::group::{self, Placed};
+use crate::spec::{spec_of, support, text};
+
+/// The wait after a launch that failed before any container ran. It doubles up to the maximum.
+const RELAUNCH_DELAY: Duration = Duration::from_millis(250);
+const RELAUNCH_DELAY_MAX: Duration = Duration::from_secs(300);
+
+impl Core {
+    pub(super) fn sync_pod(&mut self, uid: &Uid) {
+        match self.pods.get(uid).map(|state| state.run.clone()) {
+            Some(Run::Unlaunched(from)) => self.sync_unlaunched(uid, from),
+            Some(Run::Launched(agent)) => self.sync_launched(uid, &agent),
+            Some(Run::Ended) | None => {}
+        }
+        self.filter(uid);
+        self.sync_status(uid);
+    }
+
+    fn sync_unlaunched(&mut self, uid: &Uid, from: Timestamp) {
+        let Some(state) = self.pods.get(uid) else {
+            return;
+        };
+        if state.is_deleted() || state.is_finished() {
+            self.dequeue(uid);
+            return self.end_pod(uid, "the pod was deleted before it started");
+        }
+        let is_bound = state.node.is_some();
+        let result = match self.check(uid) {
+            Ok(true) if is_bound => self.prepare(uid, from),
+            Ok(true) => {
+                self.await_scheduler(uid);
+                Ok(())
+            }
+            other => other.map(drop),
+        };
+        if let Err(obstacle) = &result {
+            self.dequeue(uid);
+            self.warn_pod(uid, "Failed", obstacle);
+        }
+        let Some(state) = self.pods.get_mut(uid) else {
+            return;
+        };
+        let before = std::mem::replace(&mut state.obstacle, result.err());
+        if !is_bound && before.is_some() && state.obstacle.is_none() {
+            self.wake(uid);
+        }
+    }
+
+    /// Checks the pod's fields and finds its role. `false` until its namespace is known.
+    fn check(&mut self, uid: &Uid) -> Result<bool, String> {
+        let Some(state) = self.pods.get_mut(uid) else {
+            return Ok(false);
+        };
+        let Some(role) = self.roles.get(state.namespace()) else {
+            self.schedule(self.now + RELAUNCH_DELAY, Work::Pod(uid.clone()));
+            return Ok(false);
+        };
+        state.role = Some(role.clone()?);
+        let findings = support::check(&state.pod);
+        for finding in findings.errors.iter().chain(&findings.warnings) {
+            self.warn_pod(uid, "Unsupported", finding);
+        }
+        findings.errors.into_iter().next().map_or(Ok(true), Err)
+    }
+
+    fn await_scheduler(&mut self, uid: &Uid) {
+        self.expire_step(uid);
+        let Some(state) = self.pods.get(uid).filter(|it| it.ticket.is_none()) else {
+            return;
+        };
+        let spec = spec_of(&state.pod);
+        let is_ours = text(&spec.scheduler_name) == "default-scheduler";
+        if !is_ours
+            || spec
+                .scheduling_gates
+                .as_ref()
+                .is_some_and(|it| !it.is_empty())
+        {
+            return;
+        }
+        if state.scheduler_refusal().is_none() {
+            self.queue
+                .expected
+                .extend(state.role.clone().map(|role| (uid.clone(), role)));
+            return;
+        }
+        self.queue.expected.remove(uid);
+        // No node passes the scheduler's own filters, but the new agents of a pool might.
+        let models = self.models_for(state);
+        if !models.is_empty() {
+            self.enqueue(uid, models, Step::Parked(0));
+        }
+    }
+
+    /// Queues a bound pod on its agent, and builds its tasks once its tokens are issued.
+    fn prepare(&mut self, uid: &Uid, from: Timestamp) -> Result<(), String> {
+        let Some(state) = self.pods.get(uid) else {
+            return Ok(());
+        };
+        if self.now < from {
+            let error = state.launch_error.clone();
+            self.schedule(from, Work::Pod(uid.clone()));
+            return error.map_or(Ok(()), Err);
+        }
+        let node = state.node.clone().unwrap_or_default();
+        let missing =
+            || format!("node {node} has no agent that takes tasks; see `allot node list`");
+        let agent = self
+            .agent_of(state)
+            .filter(|it| self.nodes.facts(it).is_some())
+            .ok_or_else(missing)?;
+        self.queue_on(uid, agent.clone());
+        let has_tokens = self.request_tokens(uid)?;
+        let is_current = self.is_current();
+        let (Some(state), Some(facts)) = (self.pods.get_mut(uid), self.nodes.facts(&agent)) else {
+            return Ok(());
+        };
+        state.started.get_or_insert(self.now);
+        if has_tokens && is_current {
+            let placed = Placed {
+                pod: &state.pod,
+                node: facts,
+                objects: &self.objects,
+                tokens: &state.files.tokens,
+            };
+            state.prepared = Some(Box::new(group::build(&placed, &state.policy())?));
+            self.mark(Work::Offers);
+        }
+        Ok(())
+    }
+
+    /// Keeps the pod's share if it has one, and otherwise asks for room on its agent alone.
+    fn queue_on(&mut self, uid: &Uid, agent: AgentId) {
+        let mut has_share = false;
+        if let Some(ticket) = self.ticket(uid) {
+            has_share = ticket.offer.is_some();
+            if let Step::Binding(id, ..) = ticket.step {
+                ticket.step = Step::Bound;
+                self.respond(id, Response::Bound);
+            }
+        }
+        let only = BTreeSet::from([agent]);
+        let ticket = self.pods.get(uid).and_then(|it| it.ticket.as_ref());
+        let entry = ticket
+            .filter(|it| it.step == Step::Bound)
+            .and_then(|it| self.queue.entries.get(&it.key));
+        if entry.is_none_or(|entry| !has_share && entry.eligible != only) {
+            self.enqueue(uid, only, Step::Bound);
+        }
+    }
+
+    pub(super) fn on_launched(&mut self, uid: &Uid, agent: AgentId) {
+        self.dequeue(uid);
+        if let Some(state) = self.pods.get_mut(uid) {
+            state.run = Run::Launched(agent);
+            let namespace = state.namespace().to_owned();
+            self.on_budget_use(namespace);
+            self.mark(Work::Pod(uid.clone()));
+            self.mark(Work::Files(uid.clone()));
+        }
+    }
+
+    /// Launches a pod again whose tasks all ended before any container ran. Failing it instead
+    /// would make its controller create pods in a tight loop.
+    pub(super) fn relaunch_later(&mut self, uid: &Uid) {
+        let Some(state) = self.pods.get_mut(uid) else {
+            return;
+        };
+        let delay = RELAUNCH_DELAY * 2_u32.pow(state.failed_launches.min(16));
+        state.failed_launches += 1;
+        state.run = Run::Unlaunched(self.now + delay.min(RELAUNCH_DELAY_MAX));
+        state.launch_error = state
+            .disruption
+            .take()
+            .map(|it| it.message)
+            .filter(|_| state.failed_launches > 1);
+        (state.killed, state.address, state.unreachable_since) = (None, None, None);
+        for (container, (_, given)) in state
+            .containers
+            .iter_mut()
+            .zip(crate::spec::containers(&state.pod))
+        {
+            container.status = crate::spec::status::initial(&state.pod, given);
+            (container.sequence, container.is_over) = (0, false);
+        }
+        for call in std::mem::take(&mut state.unacknowledged).into_values() {
+            self.call(call);
+        }
+        self.mark(Work::Pod(uid.clone()));
+    }
+}

@@ -1,0 +1,265 @@
+//! The calls of kube-scheduler: *filter* keeps the nodes with a fitting offer, and *bind* sets the
+//! resources aside before it writes the Binding.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use allotment_framework_sdk::proto::pools::is_model;
+use allotment_framework_sdk::runtime::RequestId;
+use allotment_framework_sdk::{AgentId, Timestamp};
+use serde_json::json;
+
+use super::outbox::Slot;
+use super::pod::{PodState, Uid};
+use super::queue::Step;
+use super::{Core, Effect, Failed, Request, Response, Verb, Work, Write};
+use crate::spec::{fingerprint, node, spec_of, volumes};
+
+/// How long a filter call waits for an offer. The scheduler handles one pod at a time, so this
+/// delays other pods, but only once for each kind of pod that cannot start.
+const FILTER_WAIT: Duration = Duration::from_millis(200);
+/// How long a call waits for the watch to show its pod, and a bind call for an offer.
+const CALL_WAIT: Duration = Duration::from_secs(2);
+/// A pod that the scheduler does not bring back in this time fails one of its own filters.
+const RETURN_WAIT: Duration = Duration::from_secs(10);
+/// How often pods are told a reason of the same kind, and how many of each entry.
+const RETELL_AFTER: Duration = Duration::from_secs(30);
+const TOLD_MAX: usize = 500;
+
+/// A filter call whose pod the watch has not shown yet.
+#[derive(Debug)]
+pub(super) struct EarlyFilter {
+    id: RequestId,
+    nodes: Vec<String>,
+    until: Timestamp,
+}
+
+impl Core {
+    pub(super) fn respond(&mut self, id: RequestId, response: Response) {
+        self.out.then.push(Effect::Respond(id, response));
+    }
+
+    pub(super) fn on_request(&mut self, id: RequestId, request: Request) {
+        if !self.is_active() {
+            let cause = "the framework is not connected to a master and the API server";
+            return self.respond(id, Response::Retry(cause.to_owned()));
+        }
+        match request {
+            Request::Filter(uid, nodes) => {
+                let until = self.now + CALL_WAIT;
+                if let Some(old) = self
+                    .early_filters
+                    .insert(uid.clone(), EarlyFilter { id, nodes, until })
+                {
+                    self.respond(old.id, Response::Retry("the call was repeated".to_owned()));
+                }
+                self.mark(Work::Pod(uid));
+            }
+            Request::Bind(uid, node) => self.on_bind(id, &uid, node),
+        }
+    }
+
+    /// Handles the filter call for a pod, once the pod and its namespace are known.
+    pub(super) fn filter(&mut self, uid: &Uid) {
+        let Some(call) = self.early_filters.remove(uid) else {
+            return;
+        };
+        let state = self
+            .pods
+            .get(uid)
+            .filter(|it| it.node.is_none() && !it.is_deleted());
+        let Some(state) = state.filter(|it| self.roles.contains_key(it.namespace())) else {
+            if call.until <= self.now {
+                return self.respond(
+                    call.id,
+                    Response::Retry("the pod is not waiting".to_owned()),
+                );
+            }
+            self.schedule(call.until, Work::Pod(uid.clone()));
+            self.early_filters.insert(uid.clone(), call);
+            return;
+        };
+        if let Some(obstacle) = state.obstacle.clone() {
+            return self.respond(call.id, Response::Refused(obstacle));
+        }
+        let mut eligible = self.models_for(state);
+        eligible.extend(
+            call.nodes
+                .iter()
+                .filter_map(|name| self.nodes.agent(name))
+                .cloned(),
+        );
+        self.enqueue(
+            uid,
+            eligible,
+            Step::Filtering(call.id, self.now + FILTER_WAIT),
+        );
+    }
+
+    /// The pools whose new agents could run the pod. Only node selectors are evaluated.
+    pub(super) fn models_for(&self, state: &PodState) -> BTreeSet<AgentId> {
+        let spec = spec_of(&state.pod);
+        let affinity = spec
+            .affinity
+            .as_ref()
+            .and_then(|it| it.node_affinity.as_ref());
+        let is_tied = affinity.is_some_and(|it| {
+            it.required_during_scheduling_ignored_during_execution
+                .is_some()
+        });
+        if is_tied || volumes::has_claims(&state.pod) {
+            return BTreeSet::new();
+        }
+        let models = self
+            .plan
+            .agents
+            .values()
+            .filter(|it| is_model(it.agent.as_str()));
+        let matching = models.filter(|model| {
+            let labels = node::labels("", model);
+            spec.node_selector
+                .iter()
+                .flatten()
+                .all(|(key, value)| labels.get(key) == Some(value))
+        });
+        matching.map(|model| model.agent.clone()).collect()
+    }
+
+    fn on_bind(&mut self, id: RequestId, uid: &Uid, node: String) {
+        let state = self
+            .pods
+            .get(uid)
+            .filter(|it| it.node.is_none() && it.role.is_some());
+        let Some(agent) = state.and_then(|_| self.nodes.agent(&node)).cloned() else {
+            return self.respond(
+                id,
+                Response::Retry("the pod or the node is gone".to_owned()),
+            );
+        };
+        let until = self.now + CALL_WAIT;
+        let step = Step::Binding(id, node, until);
+        match self.ticket(uid) {
+            Some(ticket) if matches!(ticket.step, Step::Passed(_)) => ticket.step = step,
+            _ => self.enqueue(uid, BTreeSet::from([agent]), step),
+        }
+        self.schedule(until, Work::Pod(uid.clone()));
+        self.mark(Work::Offers);
+    }
+
+    pub(super) fn write_binding(&mut self, uid: &Uid, node: &str) {
+        let Some(state) = self.pods.get(uid) else {
+            return;
+        };
+        let binding = json!({
+            "metadata": { "name": state.name(), "uid": uid },
+            "target": { "kind": "Node", "name": node },
+        });
+        let write = Write::new(Verb::Create, state.path() + "/binding", &binding);
+        self.outbox.put(Slot::Bind(uid.clone()), write);
+    }
+
+    pub(super) fn on_bound(&mut self, uid: &Uid, result: Result<(), Failed>) {
+        let Some(Step::Binding(id, node, _)) = self.ticket(uid).map(|it| it.step.clone()) else {
+            return;
+        };
+        match (result, self.pods.get_mut(uid)) {
+            (Ok(()), Some(state)) => state.node = Some(node),
+            (Ok(()), None) => {}
+            (Err(failed), _) => {
+                self.set_step(uid, Step::Woken(self.now + RETURN_WAIT));
+                self.release(uid);
+                self.respond(id, Response::Retry(failed.message));
+            }
+        }
+        self.mark(Work::Pod(uid.clone()));
+    }
+
+    pub(super) fn set_step(&mut self, uid: &Uid, step: Step) {
+        if let Step::Woken(until) | Step::Passed(until) = step {
+            self.schedule(until, Work::Pod(uid.clone()));
+        }
+        if let Some(ticket) = self.ticket(uid) {
+            ticket.step = step;
+        }
+    }
+
+    /// Lets a pod through the filter, to these nodes.
+    pub(super) fn pass(&mut self, uid: &Uid, id: RequestId, nodes: Vec<String>) {
+        self.set_step(uid, Step::Passed(self.now + RETURN_WAIT));
+        self.respond(id, Response::Nodes(nodes));
+    }
+
+    /// Refuses a pod for which there is no offer, unless one may be about to arrive.
+    pub(super) fn refuse_or_wait(&mut self, uid: &Uid, is_hopeless: bool) {
+        let Some(Step::Filtering(id, until)) = self.ticket(uid).map(|it| it.step.clone()) else {
+            return;
+        };
+        if !is_hopeless && self.now < until {
+            return self.schedule(until, Work::Offers);
+        }
+        let reason = self.wait_reason(uid);
+        self.set_step(uid, Step::Parked(fingerprint(&reason)));
+        self.respond(id, Response::Refused(reason));
+    }
+
+    /// Makes the scheduler try a pod again. It does so after any change to the pod.
+    pub(super) fn wake(&mut self, uid: &Uid) {
+        self.set_step(uid, Step::Woken(self.now + RETURN_WAIT));
+        if let Some(state) = self.pods.get(uid) {
+            let annotations = json!({ "allot/retried": self.now.as_millis().to_string() });
+            let patch = json!({ "metadata": { "uid": uid, "annotations": annotations } });
+            self.outbox
+                .put_other("wake", Write::new(Verb::Patch, state.path(), &patch));
+        }
+    }
+
+    /// Ends a step whose time is up.
+    pub(super) fn expire_step(&mut self, uid: &Uid) {
+        let Some((step, has_offer)) = self
+            .ticket(uid)
+            .map(|it| (it.step.clone(), it.offer.is_some()))
+        else {
+            return;
+        };
+        match step {
+            Step::Woken(until) | Step::Passed(until) if until <= self.now => self.dequeue(uid),
+            Step::Binding(id, node, until) if until <= self.now && !has_offer => {
+                self.set_step(uid, Step::Woken(self.now + RETURN_WAIT));
+                self.respond(
+                    id,
+                    Response::Retry(format!("the room on node {node} was taken")),
+                );
+            }
+            Step::Woken(until) | Step::Passed(until) | Step::Binding(.., until) => {
+                self.schedule(until, Work::Pod(uid.clone()));
+            }
+            Step::Filtering(..) | Step::Parked(_) | Step::Bound => {}
+        }
+    }
+
+    /// Shows the master's new reasons in `kubectl describe pod`.
+    pub(super) fn tell_reasons(&mut self) {
+        let mut uids = Vec::new();
+        for reason in self.plan.reasons.iter() {
+            let Some(entry) = self.queue.entries.get_mut(&reason.key) else {
+                continue;
+            };
+            let is_old = |(kind, at): &(String, Timestamp)| {
+                *kind != reason.kind || *at + RETELL_AFTER <= self.now
+            };
+            if entry.told.as_ref().is_none_or(is_old) {
+                entry.told = Some((reason.kind.clone(), self.now));
+                uids.extend(entry.pods.iter().take(TOLD_MAX).map(|(_, uid)| uid.clone()));
+            }
+        }
+        for uid in uids {
+            let reason = self.wait_reason(&uid);
+            match self.ticket(&uid).map(|it| it.step.clone()) {
+                Some(Step::Parked(told)) if told != fingerprint(&reason) => self.wake(&uid),
+                Some(Step::Bound) => self.warn_pod(&uid, "FailedScheduling", &reason),
+                _ => {}
+            }
+        }
+        self.mark(Work::Offers);
+    }
+}

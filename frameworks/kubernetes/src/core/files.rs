@@ -1,0 +1,192 @@
+//! Keeps the files in pods' volumes current: ConfigMaps, Secrets, the downward API and tokens.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use allotment_framework_sdk::groups::{self, ReplaceFiles, VolumeFiles};
+use allotment_framework_sdk::{ExecutorId, Timestamp};
+use serde_json::{Value, json};
+
+use super::outbox::Slot;
+use super::pod::{Run, Uid};
+use super::{Core, Failed, Verb, Work, Write};
+use crate::spec::group::{Group, Placed};
+use crate::spec::volumes::{self, TokenKind};
+use crate::spec::{fingerprint, list, spec_of, text};
+
+/// The wait before a token request or a message to an agent is repeated.
+const RETRY: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Files {
+    pub(super) tokens: BTreeMap<TokenKind, String>,
+    /// When each token is requested next.
+    renew_at: BTreeMap<TokenKind, Timestamp>,
+    token_error: Option<String>,
+    /// By volume, a hash of the files that the agent has.
+    present: BTreeMap<String, u64>,
+    /// By volume, the hash and time of the message that is not answered yet.
+    sent: BTreeMap<String, (u64, Timestamp)>,
+}
+
+fn hash(files: &VolumeFiles) -> u64 {
+    let parts: Vec<_> = files
+        .files
+        .iter()
+        .map(|it| (&it.path, &it.content, it.mode))
+        .collect();
+    fingerprint(&parts)
+}
+
+impl Files {
+    pub(super) fn on_launch(&mut self, group: &Group) {
+        self.present = group
+            .files()
+            .map(|(name, files)| (name.clone(), hash(files)))
+            .collect();
+        self.sent.clear();
+    }
+}
+
+impl Core {
+    /// Requests the tokens that are missing or old. Returns whether the pod has all of them.
+    pub(super) fn request_tokens(&mut self, uid: &Uid) -> Result<bool, String> {
+        let Some(state) = self.pods.get(uid) else {
+            return Ok(false);
+        };
+        let (files, mut has_all, mut renewals) = (&state.files, true, Vec::new());
+        for kind in volumes::token_kinds(&state.pod) {
+            has_all &= files.tokens.contains_key(&kind);
+            let slot = Slot::Token(uid.clone(), kind.clone());
+            if let Some(at) = files.renew_at.get(&kind).filter(|at| self.now < **at) {
+                renewals.push(*at);
+            } else if self.outbox.is_idle(&slot) {
+                let request = json!({ "spec": {
+                    "audiences": Vec::from_iter(Some(&kind.0).filter(|it| !it.is_empty())),
+                    "expirationSeconds": kind.1,
+                    "boundObjectRef": { "apiVersion": "v1", "kind": "Pod", "name": state.name(), "uid": uid },
+                }});
+                let account = text(&spec_of(&state.pod).service_account_name);
+                let path = format!(
+                    "/api/v1/namespaces/{}/serviceaccounts/{account}/token",
+                    state.namespace()
+                );
+                self.outbox
+                    .put(slot, Write::new(Verb::Create, path, &request));
+            }
+        }
+        let error = files.token_error.clone().filter(|_| !has_all);
+        let work = match state.run {
+            Run::Unlaunched(_) => Work::Pod(uid.clone()),
+            Run::Launched(_) | Run::Ended => Work::Files(uid.clone()),
+        };
+        if let Some(at) = renewals.into_iter().min() {
+            self.schedule(at, work);
+        }
+        error.map_or(Ok(has_all), Err)
+    }
+
+    pub(super) fn on_token(&mut self, uid: &Uid, kind: TokenKind, result: Result<String, Failed>) {
+        let Some(files) = self
+            .pods
+            .get_mut(uid)
+            .filter(|it| it.run != Run::Ended)
+            .map(|it| &mut it.files)
+        else {
+            return;
+        };
+        let token = result.map_err(|failed| failed.message).and_then(|body| {
+            let response: Value = serde_json::from_str(&body).unwrap_or_default();
+            let token = response["status"]["token"].as_str().map(str::to_owned);
+            token.ok_or_else(|| "the response has no token".to_owned())
+        });
+        // Like the kubelet: after 80 % of its life, and at least daily.
+        let life = Duration::from_secs((kind.1.unsigned_abs() / 5 * 4).min(86_400));
+        files.renew_at.insert(
+            kind.clone(),
+            self.now + if token.is_ok() { life } else { RETRY },
+        );
+        files.token_error = token
+            .as_ref()
+            .err()
+            .map(|error| format!("cannot get a service account token: {error}"));
+        files.tokens.extend(token.ok().map(|token| (kind, token)));
+        self.mark(Work::Pod(uid.clone()));
+        self.mark(Work::Files(uid.clone()));
+    }
+
+    /// Sends a running pod's agent the volumes that have changed.
+    pub(super) fn sync_files(&mut self, uid: &Uid) {
+        let Some(Run::Launched(agent)) = self.pods.get(uid).map(|it| it.run.clone()) else {
+            return;
+        };
+        if let Err(error) = self.request_tokens(uid) {
+            self.warn_pod(uid, "FailedMount", &error);
+        }
+        let (Some(state), Ok(executor)) = (self.pods.get_mut(uid), ExecutorId::parse(uid)) else {
+            return;
+        };
+        let Some(node) = self.nodes.facts(&agent) else {
+            return self.schedule(self.now + Duration::from_secs(1), Work::Files(uid.clone()));
+        };
+        let placed = Placed {
+            pod: &state.pod,
+            node,
+            objects: &self.objects,
+            tokens: &state.files.tokens,
+        };
+        let mut calls = Vec::new();
+        for volume in list(&spec_of(&state.pod).volumes) {
+            // A volume whose source was deleted keeps its files, as under the kubelet.
+            let files = volumes::files(&placed, volume).ok().flatten();
+            let Some((id, files)) = files.map(|files| (hash(&files), files)) else {
+                state.files.sent.remove(&volume.name);
+                continue;
+            };
+            let is_due = match state.files.sent.get(&volume.name) {
+                Some((sent, at)) => *sent != id || *at + RETRY <= self.now,
+                None => state.files.present.get(&volume.name) != Some(&id),
+            };
+            if is_due {
+                let volume = volume.name.clone();
+                state.files.sent.insert(volume.clone(), (id, self.now));
+                let request = ReplaceFiles { volume, files, id };
+                calls.push(groups::replace_files(
+                    agent.clone(),
+                    executor.clone(),
+                    &request,
+                ));
+            }
+        }
+        if let Some(oldest) = state.files.sent.values().map(|(_, at)| *at).min() {
+            self.schedule(oldest + RETRY, Work::Files(uid.clone()));
+        }
+        calls.into_iter().for_each(|call| self.call(call));
+    }
+
+    pub(super) fn on_files_replaced(&mut self, uid: &str, data: &[u8]) {
+        let (Some(state), Some(answer)) = (self.pods.get_mut(uid), groups::files_replaced(data))
+        else {
+            return;
+        };
+        if state
+            .files
+            .sent
+            .get(&answer.volume)
+            .is_none_or(|(id, _)| *id != answer.id)
+        {
+            return;
+        }
+        match answer.error {
+            Some(error) => self.warn_pod(
+                uid,
+                "FailedMount",
+                &format!("cannot update the volume {}: {error}", answer.volume),
+            ),
+            None => {
+                state.files.sent.remove(&answer.volume);
+                state.files.present.insert(answer.volume, answer.id);
+            }
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The core's settings, inputs and effects.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use allotment_framework_sdk::groups::Progress;
+use allotment_framework_sdk::proto::allot::Ipv4Range;
+use allotment_framework_sdk::runtime::RequestId;
+use allotment_framework_sdk::{AgentId, Call, Extras, TaskId};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
+
+use super::outbox::Slot;
+use crate::spec::{Data, Key};
+
+#[derive(Debug, Clone)]
+pub(crate) struct Settings {
+    /// The agent and port of the API server.
+    pub(crate) api_server: (AgentId, u16),
+    /// The port at which the API server reaches the nodes.
+    pub(crate) node_port: u16,
+    pub(crate) service_range: Ipv4Range,
+    /// Pods run as their teams' accounts, and not as the framework's user.
+    pub(crate) is_secured: bool,
+}
+
+/// A call of kube-scheduler.
+#[derive(Debug)]
+pub(crate) enum Request {
+    /// Which of these nodes have room for the pod with this uid?
+    Filter(String, Vec<String>),
+    /// Bind it to this node.
+    Bind(String, String),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Response {
+    Nodes(Vec<String>),
+    Bound,
+    /// No, for this reason. The scheduler waits for a change.
+    Refused(String),
+    /// The scheduler tries again by itself.
+    Retry(String),
+}
+
+/// The kinds that are watched.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Watched {
+    Pods,
+    Nodes,
+    Namespaces,
+    ConfigMaps,
+    Secrets,
+    Services,
+    Slices,
+    Claims,
+    Volumes,
+    Classes,
+    Budgets,
+    Policies,
+}
+
+impl Watched {
+    pub(super) const COUNT: usize = Self::Policies as usize + 1;
+}
+
+/// An object's new content, or `None` after its deletion.
+#[derive(Debug)]
+pub(crate) enum Change {
+    Pod(Option<Box<Pod>>),
+    Node(Option<Box<ObjectMeta>>),
+    Namespace(Option<Box<ObjectMeta>>),
+    ConfigMap(Option<Data>),
+    Secret(Option<Data>),
+    Service(Option<Box<Service>>),
+    Slice(Option<Box<EndpointSlice>>),
+    Claim(Option<Box<PersistentVolumeClaim>>),
+    Volume(Option<Box<PersistentVolume>>),
+    /// The provisioner and reclaim policy of a StorageClass.
+    Class(Option<(String, String)>),
+    Budget(Option<Box<PodDisruptionBudget>>),
+    Policy(Option<Box<ObjectMeta>>),
+}
+
+#[derive(Debug)]
+pub(crate) enum Notice {
+    Changed(Key, Change),
+    /// Whether the watch is up to date.
+    Watching(Watched, bool),
+    /// Directly precedes the task's update.
+    Progress(TaskId, Box<Progress>),
+    /// The response's body.
+    Written(Slot, Result<String, Failed>),
+    Resolved(AgentId, Result<IpAddr, String>),
+    /// All agents in the cluster, or `None` if no master answered.
+    Agents(Option<BTreeSet<String>>),
+}
+
+/// A write that the API server rejected, or did not answer.
+#[derive(Debug, Clone)]
+pub(crate) struct Failed {
+    /// The HTTP status; 503 without a response.
+    pub(crate) code: u16,
+    pub(crate) message: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verb {
+    Create,
+    /// A strategic merge patch.
+    Patch,
+    /// Server-side apply.
+    Apply,
+    Delete,
+}
+
+/// A request to the API server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Write {
+    pub(crate) verb: Verb,
+    pub(crate) path: String,
+    pub(crate) body: String,
+}
+
+impl Write {
+    pub(crate) fn new(verb: Verb, path: impl Into<String>, body: &Value) -> Self {
+        Self {
+            verb,
+            path: path.into(),
+            body: body.to_string(),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) enum Effect {
+    Call(Call, Extras),
+    Respond(RequestId, Response),
+    Write(Slot, Write),
+    /// Look up the address of this agent's host.
+    Resolve(AgentId, String),
+    ListAgents,
+}

@@ -1,0 +1,484 @@
+//! A pod from its launch on: updates, kills, its status and its deletion.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use allotment_framework_sdk::groups::Progress;
+use allotment_framework_sdk::{AgentId, Call, InverseOffer, TaskId, TaskState, Timestamp, Update};
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+
+use super::outbox::Slot;
+use super::pod::{Disruption, PodState, Run, Uid};
+use super::{Core, Verb, Work, Write};
+use crate::spec::{Stage, fingerprint, group, list, spec_of, status, support, text};
+
+/// A KILL can be lost, so it is repeated this often.
+const KILL_AGAIN: Duration = Duration::from_secs(20);
+/// How long the status of a starting pod is not written. Most pods run before that.
+const QUIET_START: Duration = Duration::from_millis(700);
+const RETRY_WRITE: Duration = Duration::from_secs(1);
+const ASK_AGAIN: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Updates {
+    /// The progress that belongs to the next update.
+    pub(super) progress: Option<(TaskId, Box<Progress>)>,
+    /// The latest update of each task that arrived before the pods were listed.
+    early: BTreeMap<TaskId, (Update, Option<Box<Progress>>)>,
+}
+
+/// How long a pod tolerates an unreachable node, or `None` for ever.
+fn patience(pod: &Pod) -> Option<Duration> {
+    let matching = list(&spec_of(pod).tolerations).iter().filter(|it| {
+        ["", "node.kubernetes.io/unreachable"].contains(&text(&it.key))
+            && ["", "NoExecute"].contains(&text(&it.effect))
+    });
+    let seconds: Vec<Option<i64>> = matching.map(|it| it.toleration_seconds).collect();
+    let shortest = if seconds.is_empty() {
+        Some(0)
+    } else {
+        seconds.into_iter().flatten().min()
+    };
+    shortest.map(|seconds| Duration::from_secs(seconds.clamp(0, u32::MAX.into()).unsigned_abs()))
+}
+
+impl Core {
+    /// Assumes that every bound pod has tasks, until the master says otherwise.
+    pub(super) fn recover_pods(&mut self) {
+        for (uid, state) in &mut self.pods {
+            let agent = state
+                .node
+                .as_deref()
+                .and_then(|node| self.nodes.agent(node));
+            state.role = self
+                .roles
+                .get(state.namespace())
+                .and_then(|it| it.clone().ok());
+            if let Some(agent) = agent.filter(|_| state.run != Run::Ended) {
+                state.run = Run::Launched(agent.clone());
+                self.due.insert(Work::Files(uid.clone()));
+                self.due.insert(Work::Budgets(state.namespace().to_owned()));
+            }
+        }
+        for (update, progress) in std::mem::take(&mut self.updates.early).into_values() {
+            self.apply_update(&update, progress);
+        }
+    }
+
+    pub(super) fn reconcile(&mut self) {
+        let mut tasks = Vec::new();
+        for (uid, state) in &mut self.pods {
+            if let Run::Launched(agent) = &state.run {
+                tasks.extend(
+                    state
+                        .live_tasks()
+                        .map(|task| (task.clone(), Some(agent.clone()))),
+                );
+                state.killed = None;
+                self.due.insert(Work::Pod(uid.clone()));
+            }
+        }
+        for part in tasks.chunks(5000) {
+            self.call(Call::Reconcile(part.to_vec()));
+        }
+        // Finds the tasks whose pods were deleted meanwhile.
+        self.call(Call::Reconcile(Vec::new()));
+    }
+
+    pub(super) fn on_update(&mut self, update: Update) {
+        let progress = self
+            .updates
+            .progress
+            .take()
+            .filter(|(task, _)| *task == update.task);
+        let progress = progress.map(|(_, progress)| progress);
+        if self.has_listed {
+            return self.apply_update(&update, progress);
+        }
+        if let Some(call) = update.acknowledgement().filter(|_| !update.is_terminal()) {
+            self.call(call);
+        }
+        self.updates
+            .early
+            .insert(update.task.clone(), (update, progress));
+    }
+
+    fn apply_update(&mut self, update: &Update, progress: Option<Box<Progress>>) {
+        let uid = group::uid_of(&update.task).to_owned();
+        let is_over = update.is_terminal() || update.state == TaskState::TaskUnknown;
+        let mut acknowledgement = update.acknowledgement();
+        match self.pods.get_mut(&uid) {
+            Some(state) if matches!(state.run, Run::Launched(_)) => {
+                let failure = progress
+                    .as_ref()
+                    .and_then(|it| it.status.probe_failure.clone());
+                record(state, update, progress.as_deref(), self.now);
+                if let Some(call) = acknowledgement.take_if(|_| is_over) {
+                    state.unacknowledged.insert(update.task.clone(), call);
+                }
+                if let Some(failure) = failure {
+                    self.warn_pod(&uid, "Unhealthy", &failure);
+                }
+                self.warn_of_waits(&uid);
+                self.mark(Work::Pod(uid));
+            }
+            Some(state) if is_over && state.run == Run::Ended => {
+                state.unacknowledged.extend(
+                    acknowledgement
+                        .take()
+                        .map(|call| (update.task.clone(), call)),
+                );
+                self.mark(Work::Pod(uid));
+            }
+            _ if !is_over
+                && update.state != TaskState::TaskUnreachable
+                && update.state != TaskState::TaskKilling =>
+            {
+                self.call(Call::Kill {
+                    task: update.task.clone(),
+                    agent: update.agent.clone(),
+                    grace: None,
+                });
+            }
+            _ => {}
+        }
+        if let Some(call) = acknowledgement {
+            self.call(call);
+        }
+    }
+
+    fn warn_of_waits(&mut self, uid: &Uid) {
+        let containers = self.pods.get(uid).into_iter().flat_map(|it| &it.containers);
+        let waits = containers.filter_map(|it| {
+            let waiting = it.status.state.as_ref()?.waiting.as_ref()?;
+            let reason = if text(&waiting.reason) == "CrashLoopBackOff" {
+                "BackOff"
+            } else {
+                "Failed"
+            };
+            Some((
+                reason,
+                format!(
+                    "container {}: {}",
+                    it.status.name,
+                    waiting.message.as_ref()?
+                ),
+            ))
+        });
+        for (reason, message) in waits.collect::<Vec<_>>() {
+            self.warn_pod(uid, reason, &message);
+        }
+    }
+
+    pub(super) fn sync_launched(&mut self, uid: &Uid, agent: &AgentId) {
+        let Some(state) = self.pods.get_mut(uid) else {
+            return;
+        };
+        if state.live_tasks().next().is_none() {
+            if !state.has_run()
+                && !state.is_deleted()
+                && state
+                    .disruption
+                    .as_ref()
+                    .is_some_and(|it| it.reason != "DeadlineExceeded")
+            {
+                return self.relaunch_later(uid);
+            }
+            let message = state.disruption.as_ref().map(|it| it.message.clone());
+            return self.end_pod(
+                uid,
+                message.as_deref().unwrap_or("the container did not run"),
+            );
+        }
+        let allowed = spec_of(&state.pod).active_deadline_seconds;
+        let deadline = state
+            .started
+            .zip(allowed)
+            .map(|(at, seconds)| at + Duration::from_secs(seconds.unsigned_abs()));
+        if deadline.is_some_and(|at| at <= self.now) {
+            state.disruption.get_or_insert_with(|| Disruption {
+                reason: "DeadlineExceeded",
+                message: "the pod was active for longer than activeDeadlineSeconds".to_owned(),
+            });
+        }
+        let evict_at = state
+            .unreachable_since
+            .zip(patience(&state.pod))
+            .map(|(since, wait)| since + wait);
+        if evict_at.is_some_and(|at| at <= self.now) && !state.is_deleted() {
+            let options = json!({ "preconditions": { "uid": uid } });
+            self.outbox
+                .put_other("evict", Write::new(Verb::Delete, state.path(), &options));
+        }
+        if !list(&spec_of(&state.pod).ephemeral_containers).is_empty() {
+            for warning in support::check(&state.pod).warnings {
+                self.warn_pod(uid, "Unsupported", &warning);
+            }
+        }
+        for at in deadline.into_iter().chain(evict_at) {
+            self.schedule(at, Work::Pod(uid.clone()));
+        }
+        if self
+            .pods
+            .get(uid)
+            .is_some_and(|it| it.is_deleted() || it.is_finished() || it.disruption.is_some())
+        {
+            self.kill_pod(uid, agent);
+        }
+    }
+
+    fn kill_pod(&mut self, uid: &Uid, agent: &AgentId) {
+        let Some(state) = self.pods.get_mut(uid) else {
+            return;
+        };
+        let grace = group::grace(&state.pod);
+        let sent = state
+            .killed
+            .filter(|(at, given)| *given <= grace.as_secs() && self.now < *at + KILL_AGAIN);
+        state.killed = sent.or(Some((self.now, grace.as_secs())));
+        let tasks: Vec<TaskId> = state
+            .live_tasks()
+            .filter(|_| sent.is_none())
+            .cloned()
+            .collect();
+        for task in tasks {
+            let (agent, grace) = (Some(agent.clone()), Some(grace));
+            self.call(Call::Kill { task, agent, grace });
+        }
+        self.schedule(
+            sent.map_or(self.now, |(at, _)| at) + KILL_AGAIN,
+            Work::Pod(uid.clone()),
+        );
+    }
+
+    /// The pod has no tasks, and will get none.
+    pub(super) fn end_pod(&mut self, uid: &Uid, message: &str) {
+        let Some(state) = self.pods.get_mut(uid) else {
+            return;
+        };
+        state.run = Run::Ended;
+        state.files = super::files::Files::default();
+        state.obstacle = None;
+        for container in &mut state.containers {
+            status::abandon(&mut container.status, message, self.now);
+        }
+        let (namespace, disruption) = (state.namespace().to_owned(), state.disruption.clone());
+        if let Some(disruption) = disruption {
+            self.warn_pod(uid, disruption.reason, &disruption.message);
+        }
+        self.on_budget_use(namespace);
+    }
+
+    /// The API server no longer has the pod.
+    pub(super) fn forget_pod(&mut self, uid: &Uid) {
+        self.dequeue(uid);
+        if let Some(Run::Launched(agent)) = self.pods.get(uid).map(|it| it.run.clone()) {
+            self.kill_pod(uid, &agent);
+        }
+        if let Some(state) = self.pods.remove(uid) {
+            self.on_budget_use(state.namespace().to_owned());
+            state
+                .unacknowledged
+                .into_values()
+                .for_each(|call| self.call(call));
+        }
+    }
+
+    /// Writes a bound pod's status. Once that is stored, acknowledges and finishes a deletion.
+    pub(super) fn sync_status(&mut self, uid: &Uid) {
+        let Some(state) = self.pods.get_mut(uid).filter(|it| it.node.is_some()) else {
+            return;
+        };
+        let quiet_until = state
+            .started
+            .map(|at| at + QUIET_START)
+            .filter(|at| self.now < *at);
+        if let Some(until) = quiet_until.filter(|_| status::phase(&state.statuses()) == "Pending") {
+            return self.schedule(until, Work::Pod(uid.clone()));
+        }
+        let agent = state
+            .node
+            .as_deref()
+            .and_then(|node| self.nodes.agent(node));
+        let host = agent
+            .and_then(|agent| self.nodes.facts(agent))
+            .map(|facts| facts.address);
+        let slot = Slot::Status(uid.clone());
+        if !state.is_finished() {
+            let patch =
+                json!({ "metadata": { "uid": uid }, "status": status_of(state, host, self.now) });
+            let write = Write::new(Verb::Patch, state.path() + "/status", &patch);
+            if state.written.replace(fingerprint(&write.body)) != state.written {
+                self.outbox.put(slot.clone(), write);
+            }
+        }
+        if !self.outbox.is_idle(&slot) {
+            return;
+        }
+        // A ReplicaSet replaces a failed pod, but never deletes it.
+        let is_replaced = state.disruption.is_some()
+            && state.controller().is_some_and(|it| it.kind == "ReplicaSet");
+        let is_final = state.pod.metadata.deletion_grace_period_seconds == Some(0);
+        if state.run == Run::Ended
+            && (state.is_deleted() || is_replaced)
+            && !is_final
+            && !std::mem::replace(&mut state.is_deletion_sent, true)
+        {
+            let options = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": uid } });
+            self.outbox.put(
+                Slot::Delete(uid.clone()),
+                Write::new(Verb::Delete, state.path(), &options),
+            );
+        }
+        // Until a container has run, the pod may be launched again, and `relaunch_later` does this.
+        if state.has_run() || state.run == Run::Ended {
+            for call in std::mem::take(&mut state.unacknowledged).into_values() {
+                self.call(call);
+            }
+        }
+    }
+
+    pub(super) fn on_pod_write_lost(&mut self, uid: &Uid) {
+        if let Some(state) = self.pods.get_mut(uid) {
+            (state.written, state.is_deletion_sent) = (None, false);
+            self.schedule(self.now + RETRY_WRITE, Work::Pod(uid.clone()));
+        }
+    }
+
+    /// Evicts the pods of an agent whose maintenance window is near, within their budgets.
+    pub(super) fn on_inverse_offers(&mut self, asked: Vec<InverseOffer>) {
+        for asked in asked {
+            let is_near = self.is_near(asked.unavailability);
+            let run = Run::Launched(asked.agent);
+            for state in self
+                .pods
+                .values()
+                .filter(|it| is_near && it.run == run && !it.is_deleted())
+            {
+                if state.controller().is_some_and(|it| it.kind != "DaemonSet") {
+                    let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": state.name() } });
+                    let write = Write::new(Verb::Create, state.path() + "/eviction", &eviction);
+                    self.outbox.put(Slot::Eviction(write.path.clone()), write);
+                }
+            }
+            let (offers, refuse_for) = (vec![asked.id], Some(ASK_AGAIN));
+            self.call(Call::AcceptInverse { offers, refuse_for });
+        }
+    }
+}
+
+/// Applies an update to its container, and notices when the cluster has ended the pod.
+fn record(state: &mut PodState, update: &Update, progress: Option<&Progress>, now: Timestamp) {
+    let is_unreachable = update.state == TaskState::TaskUnreachable;
+    state.unreachable_since = is_unreachable.then(|| state.unreachable_since.unwrap_or(now));
+    let has_failed_init = state.containers.iter().any(|it| {
+        it.stage == Stage::Init
+            && status::terminated(&it.status).is_some_and(|end| end.exit_code != 0)
+    });
+    let is_ending = state.is_deleted() || has_failed_init;
+    let Some(container) = state
+        .containers
+        .iter_mut()
+        .find(|it| it.task == update.task && !it.is_over)
+    else {
+        return;
+    };
+    if let Some(progress) = progress.filter(|it| it.status.sequence >= container.sequence) {
+        container.sequence = progress.status.sequence;
+        status::apply(
+            &state.pod,
+            (container.stage, &container.task),
+            &progress.status,
+            &mut container.status,
+        );
+        state.address = progress.address.or(state.address);
+    }
+    if !update.is_terminal() && update.state != TaskState::TaskUnknown {
+        return;
+    }
+    container.is_over = true;
+    let has_exited = matches!(
+        update.state,
+        TaskState::TaskFinished | TaskState::TaskFailed
+    ) && status::terminated(&container.status).is_some();
+    // The agent stops sidecars when the others have ended.
+    let is_expected = container.stage == Stage::Sidecar
+        && update.state == TaskState::TaskKilled
+        && status::has_run(&container.status);
+    let message = update
+        .message
+        .clone()
+        .unwrap_or_else(|| format!("the task is {}", update.state.as_str_name()));
+    if status::has_run(&container.status) {
+        status::abandon(&mut container.status, &message, now);
+    }
+    if container.stage == Stage::Init && has_exited && update.state == TaskState::TaskFailed {
+        // The agent kills the rest, and their updates can overtake this one.
+        state.disruption = None;
+    } else if !has_exited && !is_expected && !is_ending {
+        state.disruption.get_or_insert(Disruption {
+            reason: "Evicted",
+            message,
+        });
+    }
+}
+
+fn status_of(state: &mut PodState, host: Option<std::net::IpAddr>, now: Timestamp) -> Value {
+    if matches!(state.run, Run::Unlaunched(_)) {
+        for (container, (_, given)) in state
+            .containers
+            .iter_mut()
+            .zip(crate::spec::containers(&state.pod))
+        {
+            container.status.state = match state.obstacle.clone() {
+                Some(obstacle) => status::waiting("CreateContainerConfigError", Some(obstacle)),
+                None => status::initial(&state.pod, given).state,
+            };
+        }
+    }
+    let all = state.statuses();
+    let facts = (
+        state.address.is_some() && state.run != Run::Ended,
+        state.unreachable_since.is_none(),
+    );
+    let mut conditions = status::conditions(&state.pod, &all, facts, &state.conditions, now);
+    let disruption = state
+        .disruption
+        .as_ref()
+        .filter(|_| state.run == Run::Ended);
+    if let Some(evicted) = disruption.filter(|it| it.reason == "Evicted") {
+        let cause = ("TerminationByKubelet", evicted.message.as_str());
+        conditions.push(status::condition(
+            ("DisruptionTarget", true),
+            cause,
+            &state.conditions,
+            now,
+        ));
+    }
+    let phase = match (disruption, status::phase(&all)) {
+        (Some(_), _) => "Failed",
+        (None, "Succeeded" | "Failed") if state.run != Run::Ended => "Running",
+        (None, phase) => phase,
+    };
+    let (main, early): (Vec<_>, Vec<_>) = all.iter().partition(|(stage, _)| *stage == Stage::Main);
+    let statuses =
+        |part: Vec<&(Stage, _)>| json!(part.into_iter().map(|(_, it)| it).collect::<Vec<_>>());
+    let mut status = json!({
+        "phase": phase,
+        "conditions": conditions,
+        "containerStatuses": statuses(main),
+        "initContainerStatuses": statuses(early),
+        "startTime": state.started.map(Timestamp::utc),
+        "reason": disruption.map(|it| it.reason),
+        "message": disruption.map(|it| &it.message),
+    });
+    for (field, address) in [("hostIP", host), ("podIP", state.address)] {
+        if let Some(address) = address {
+            status[field] = json!(address);
+            status[format!("{field}s")] = json!([{ "$patch": "replace" }, { "ip": address }]);
+        }
+    }
+    state.conditions = conditions;
+    status
+}

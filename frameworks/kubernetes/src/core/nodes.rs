@@ -1,0 +1,256 @@
+//! One Node for each agent that can run pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_framework_sdk::proto::pools::is_model;
+use allotment_framework_sdk::{AgentId, Offer, Timestamp, groups};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::json;
+
+use super::outbox::Slot;
+use super::{Core, Effect, Verb, Work, Write};
+use crate::spec::annotation;
+use crate::spec::node::{self, NodeFacts};
+
+/// How often the master is asked about agents that take no tasks, and a failed step is repeated.
+const RECHECK: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+struct Node {
+    name: String,
+    /// Known once the agent was seen and its address found.
+    facts: Option<NodeFacts>,
+    /// The description that was last written. `None` while the agent takes no tasks.
+    written: Option<Arc<Offer>>,
+    is_inactive: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Nodes {
+    by_agent: BTreeMap<AgentId, Node>,
+    agents: BTreeMap<String, AgentId>,
+    /// The host in each agent's URL, and its address once that is found.
+    addresses: BTreeMap<AgentId, (String, Option<IpAddr>)>,
+    /// When to ask about the agents that are not in the plan.
+    ask_at: Option<Timestamp>,
+}
+
+impl Nodes {
+    pub(super) fn agent(&self, name: &str) -> Option<&AgentId> {
+        self.agents.get(name)
+    }
+
+    pub(super) fn name(&self, agent: &AgentId) -> Option<&str> {
+        Some(&self.by_agent.get(agent)?.name)
+    }
+
+    pub(super) fn facts(&self, agent: &AgentId) -> Option<&NodeFacts> {
+        self.by_agent.get(agent)?.facts.as_ref()
+    }
+
+    /// The addresses of the active nodes.
+    pub(super) fn addresses(&self) -> BTreeSet<IpAddr> {
+        let active = self.by_agent.values().filter(|node| !node.is_inactive);
+        active
+            .filter_map(|node| Some(node.facts.as_ref()?.address))
+            .collect()
+    }
+
+    fn add(&mut self, agent: AgentId, name: String) {
+        self.agents.insert(name.clone(), agent.clone());
+        let node = Node {
+            name,
+            facts: None,
+            written: None,
+            is_inactive: false,
+        };
+        self.by_agent.insert(agent, node);
+    }
+}
+
+impl Core {
+    /// Learns the names from before a restart, and restores a Node that somebody deleted.
+    pub(super) fn on_node(&mut self, name: String, meta: Option<&ObjectMeta>) {
+        let nodes = &mut self.nodes;
+        match meta {
+            Some(meta) if !self.has_listed => {
+                let agent = annotation(meta, node::AGENT).and_then(|id| AgentId::parse(id).ok());
+                if let Some(agent) = agent.filter(|agent| !nodes.by_agent.contains_key(agent)) {
+                    nodes.add(agent, name);
+                }
+            }
+            Some(_) => {}
+            None => {
+                if let Some(node) = nodes
+                    .agents
+                    .get(&name)
+                    .and_then(|it| nodes.by_agent.get_mut(it))
+                {
+                    node.written = None;
+                    self.mark(Work::Nodes);
+                }
+            }
+        }
+    }
+
+    pub(super) fn sync_nodes(&mut self) {
+        if !self.is_connected {
+            return;
+        }
+        let agents = Arc::clone(&self.plan.agents);
+        let real = agents.values().filter(|it| !is_model(it.agent.as_str()));
+        for agent in real.filter(|agent| groups::are_supported(agent)) {
+            if let Some(address) = self.address_of(agent) {
+                self.sync_node(agent, address);
+            }
+        }
+        if self
+            .nodes
+            .by_agent
+            .keys()
+            .all(|agent| agents.contains_key(agent))
+        {
+            self.nodes.ask_at = None;
+            return;
+        }
+        let ask_at = *self.nodes.ask_at.get_or_insert(self.now + RECHECK);
+        if ask_at <= self.now {
+            self.nodes.ask_at = None;
+            self.out.then.push(Effect::ListAgents);
+        }
+        self.schedule(ask_at, Work::Nodes);
+    }
+
+    fn address_of(&mut self, agent: &Offer) -> Option<IpAddr> {
+        let host = node::host(&agent.agent_url);
+        match self.nodes.addresses.get(&agent.agent) {
+            Some((known, address)) if known == host => *address,
+            _ => host.parse().ok().or_else(|| {
+                self.nodes
+                    .addresses
+                    .insert(agent.agent.clone(), (host.to_owned(), None));
+                self.out
+                    .then
+                    .push(Effect::Resolve(agent.agent.clone(), host.to_owned()));
+                None
+            }),
+        }
+    }
+
+    pub(super) fn on_resolved(&mut self, agent: AgentId, address: Result<IpAddr, String>) {
+        match (address, self.nodes.addresses.get_mut(&agent)) {
+            (Ok(address), Some((_, known))) => {
+                *known = Some(address);
+                self.mark(Work::Nodes);
+            }
+            _ => {
+                self.nodes.addresses.remove(&agent);
+                self.schedule(self.now + RECHECK, Work::Nodes);
+            }
+        }
+    }
+
+    fn sync_node(&mut self, agent: &Arc<Offer>, address: IpAddr) {
+        let nodes = &mut self.nodes;
+        if !nodes.by_agent.contains_key(&agent.agent) {
+            let mut names = (1..).map(|number| node::name(&agent.hostname, number));
+            let name = names.find(|name| !nodes.agents.contains_key(name));
+            nodes.add(agent.agent.clone(), name.unwrap_or_default());
+        }
+        let Some(node) = nodes.by_agent.get_mut(&agent.agent) else {
+            return;
+        };
+        if node.written.replace(Arc::clone(agent)).as_ref() == Some(agent) {
+            return;
+        }
+        let facts = NodeFacts {
+            name: node.name.clone(),
+            address,
+            capacity: agent.resources.flattened(),
+        };
+        let write = Write::new(
+            Verb::Apply,
+            format!("/api/v1/nodes/{}", node.name),
+            &node::object(&facts, agent),
+        );
+        self.outbox.put(Slot::Node(node.name.clone()), write);
+        let was_inactive = std::mem::take(&mut node.is_inactive);
+        if node.facts.replace(facts).is_none() || was_inactive {
+            let there = self
+                .pods
+                .iter()
+                .filter(|(_, it)| it.node.as_ref() == Some(&node.name));
+            self.due
+                .extend(there.map(|(uid, _)| Work::Pod(uid.clone())));
+            self.on_addresses_changed();
+        }
+    }
+
+    /// A Node's status is written after the Node itself.
+    pub(super) fn on_node_written(&mut self, name: &str, write: &Write, is_done: bool) {
+        let nodes = &mut self.nodes;
+        let Some(node) = nodes
+            .agents
+            .get(name)
+            .and_then(|it| nodes.by_agent.get_mut(it))
+        else {
+            return;
+        };
+        let slot = Slot::Node(name.to_owned());
+        if !is_done {
+            node.written = None;
+            self.schedule(self.now + RECHECK, Work::Nodes);
+        } else if let (Verb::Apply, Some(facts), Some(agent)) =
+            (write.verb, &node.facts, &node.written)
+            && self.outbox.is_idle(&slot)
+        {
+            let status = node::status(facts, agent, self.settings.node_port, self.now);
+            self.outbox.put(
+                slot,
+                Write::new(Verb::Patch, format!("{}/status", write.path), &status),
+            );
+        }
+    }
+
+    /// Deletes the Nodes of agents that have left, and marks those that take no tasks.
+    pub(super) fn on_agents(&mut self, agents: Option<BTreeSet<String>>) {
+        self.mark(Work::Nodes);
+        let Some(agents) = agents.filter(|_| self.is_connected) else {
+            return;
+        };
+        let absent = self
+            .nodes
+            .by_agent
+            .keys()
+            .filter(|it| !self.plan.agents.contains_key(*it));
+        for agent in absent.cloned().collect::<Vec<_>>() {
+            let Some(node) = self.nodes.by_agent.get_mut(&agent) else {
+                continue;
+            };
+            let (slot, path) = (
+                Slot::Node(node.name.clone()),
+                format!("/api/v1/nodes/{}", node.name),
+            );
+            if !agents.contains(agent.as_str()) {
+                self.outbox
+                    .put(slot, Write::new(Verb::Delete, path, &json!({})));
+                self.nodes.agents.remove(&node.name);
+                self.nodes.by_agent.remove(&agent);
+                self.nodes.addresses.remove(&agent);
+                self.on_totals_changed();
+            } else if std::mem::replace(&mut node.is_inactive, true) {
+                continue;
+            } else {
+                node.written = None;
+                self.outbox.put(
+                    slot,
+                    Write::new(Verb::Patch, path + "/status", &node::inactive(self.now)),
+                );
+            }
+            self.on_addresses_changed();
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Changes of the API server's objects, and the work that each causes.
+
+use std::collections::BTreeMap;
+
+use allotment_framework_sdk::Role;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use super::pod::{PodState, Run, Uid};
+use super::{Change, Core, Verb, Watched, Work, Write};
+use crate::spec::{Key, Source, access, annotation, in_namespace, spec_of, text, volumes};
+
+/// Inserts or removes an entry, and returns the previous value.
+pub(super) fn store<K: Ord, V>(all: &mut BTreeMap<K, V>, key: K, value: Option<V>) -> Option<V> {
+    match value {
+        Some(value) => all.insert(key, value),
+        None => all.remove(&key),
+    }
+}
+
+impl Core {
+    pub(super) fn on_change(&mut self, key: Key, change: Change) {
+        match change {
+            Change::Pod(pod) => self.on_pod(key, pod),
+            Change::Node(meta) => self.on_node(key.1, meta.as_deref()),
+            Change::Namespace(meta) => self.on_namespace(key.1, meta.as_deref()),
+            Change::ConfigMap(data) => {
+                store(&mut self.objects.config_maps, key.clone(), data);
+                self.on_data(Source::ConfigMap, &key);
+            }
+            Change::Secret(data) => {
+                store(&mut self.objects.secrets, key.clone(), data);
+                self.on_data(Source::Secret, &key);
+            }
+            Change::Service(service) => {
+                store(
+                    &mut self.objects.services,
+                    key.clone(),
+                    service.map(|it| *it),
+                );
+                self.mark(Work::Service(key));
+            }
+            Change::Slice(slice) => self.on_slice(key, slice),
+            Change::Claim(claim) => {
+                store(&mut self.objects.claims, key.clone(), claim.map(|it| *it));
+                self.retry_obstructed(&key.0);
+                self.mark(Work::Claim(key));
+            }
+            Change::Volume(volume) => {
+                let claim = volume
+                    .as_ref()
+                    .and_then(|it| it.spec.as_ref()?.claim_ref.clone());
+                store(
+                    &mut self.objects.volumes,
+                    key.1.clone(),
+                    volume.map(|it| *it),
+                );
+                self.retry_obstructed(text(&claim.unwrap_or_default().namespace));
+                self.mark(Work::Volume(key.1));
+            }
+            Change::Class(class) => self.on_class(key.1, class),
+            Change::Budget(budget) => self.on_budget(key, budget),
+            Change::Policy(Some(meta)) => {
+                self.warn(
+                    ("NetworkPolicy", &meta),
+                    "NotEnforced",
+                    access::policy_warning(),
+                );
+            }
+            Change::Policy(None) => {}
+        }
+    }
+
+    pub(super) fn on_watching(&mut self, kind: Watched, is_current: bool) {
+        if !is_current {
+            self.watched.remove(&kind);
+            return;
+        }
+        if !self.watched.insert(kind) || !self.is_current() {
+            return;
+        }
+        self.due.extend(self.pods.keys().cloned().map(Work::Pod));
+        if !std::mem::replace(&mut self.has_listed, true) {
+            for (path, object) in access::built_in() {
+                self.outbox
+                    .put_other("", Write::new(Verb::Create, path, &object));
+            }
+            self.recover_pods();
+            self.resume();
+        }
+    }
+
+    /// Whether every watch is up to date, so that a new pod gets the latest data.
+    pub(super) fn is_current(&self) -> bool {
+        self.watched.len() == Watched::COUNT
+    }
+
+    fn on_pod(&mut self, key: Key, pod: Option<Box<Pod>>) {
+        let uid: Option<Uid> = pod.as_ref().map(|pod| text(&pod.metadata.uid).into());
+        let before = store(&mut self.uids, key, uid.clone());
+        if let Some(gone) = before.filter(|before| Some(before) != uid.as_ref()) {
+            self.forget_pod(&gone);
+        }
+        let Some((uid, pod)) = uid.zip(pod) else {
+            return;
+        };
+        let node = spec_of(&pod)
+            .node_name
+            .clone()
+            .filter(|name| !name.is_empty());
+        if let Some(state) = self.pods.get_mut(&uid) {
+            let (old, new) = (&state.pod.metadata, &pod.metadata);
+            if old.labels != new.labels || old.annotations != new.annotations {
+                self.due.insert(Work::Files(uid.clone()));
+            }
+            state.pod = pod;
+            state.node = node.or_else(|| state.node.take());
+        } else {
+            let mut state = PodState::new(pod);
+            state.node = node;
+            if state.is_finished() {
+                state.run = Run::Ended;
+            }
+            self.pods.insert(uid.clone(), state);
+        }
+        self.mark(Work::Pod(uid));
+    }
+
+    fn on_namespace(&mut self, name: String, meta: Option<&ObjectMeta>) {
+        let role = meta.map(|meta| {
+            Role::parse(annotation(meta, access::ROLE).unwrap_or(&name)).map_err(|error| {
+                format!(
+                    "the annotation {} of the namespace {name} is invalid: {error}",
+                    access::ROLE
+                )
+            })
+        });
+        if let Some(Ok(role)) = &role
+            && !access::is_system(&name)
+            && self.roles.get(&name).and_then(|it| it.as_ref().ok()) != Some(role)
+            && meta.is_some_and(|meta| meta.deletion_timestamp.is_none())
+        {
+            let (path, binding) = access::binding(&name, role);
+            self.outbox
+                .put_other("", Write::new(Verb::Apply, path, &binding));
+        }
+        self.retry_obstructed(&name);
+        store(&mut self.roles, name, role);
+    }
+
+    fn on_data(&mut self, source: Source, (namespace, name): &Key) {
+        if !self.has_listed {
+            return;
+        }
+        for (_, uid) in in_namespace(&self.uids, namespace) {
+            match self.pods.get(uid) {
+                Some(state) if matches!(state.run, Run::Unlaunched(_)) && state.node.is_some() => {
+                    self.due.insert(Work::Pod(uid.clone()));
+                }
+                Some(state) if volumes::shows(&state.pod, source, name) => {
+                    self.due.insert(Work::Files(uid.clone()));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Looks again at the pods of a namespace that wait for an object.
+    fn retry_obstructed(&mut self, namespace: &str) {
+        let is_obstructed =
+            |uid: &&Uid| self.pods.get(*uid).is_some_and(|it| it.obstacle.is_some());
+        let uids = in_namespace(&self.uids, namespace).map(|(_, uid)| uid);
+        self.due
+            .extend(uids.filter(is_obstructed).cloned().map(Work::Pod));
+    }
+
+    /// The role of a namespace, or `None` if there is no such namespace.
+    pub(crate) fn role_of(&self, namespace: &str) -> Option<&Result<Role, String>> {
+        self.roles.get(namespace)
+    }
+}

@@ -1,0 +1,207 @@
+//! What is known of one pod.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use allotment_framework_sdk::demand::{PRIORITY_SERVICE, RunTime, TaskPolicy};
+use allotment_framework_sdk::{AgentId, Call, Role, TaskId, Timestamp};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+
+use super::files::Files;
+use super::queue::Ticket;
+use crate::spec::group::{Group, task_id};
+use crate::spec::{Stage, containers, list, spec_of, status, text};
+
+pub(super) type Uid = String;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Run {
+    /// It has no tasks, and may be launched from this time on.
+    Unlaunched(Timestamp),
+    /// It may have tasks on this agent. After a restart, reconciliation tells.
+    Launched(AgentId),
+    Ended,
+}
+
+#[derive(Debug)]
+pub(super) struct ContainerState {
+    pub(super) stage: Stage,
+    pub(super) task: TaskId,
+    pub(super) status: ContainerStatus,
+    /// Of the latest report.
+    pub(super) sequence: u64,
+    /// Its task has ended, or is unknown to the master.
+    pub(super) is_over: bool,
+}
+
+/// Why a pod ends although its containers have not.
+#[derive(Debug, Clone)]
+pub(super) struct Disruption {
+    pub(super) reason: &'static str,
+    pub(super) message: String,
+}
+
+#[derive(Debug)]
+pub(super) struct PodState {
+    pub(super) pod: Box<Pod>,
+    /// Set as soon as its Binding is written, which the watch shows later.
+    pub(super) node: Option<String>,
+    pub(super) role: Option<Role>,
+    pub(super) run: Run,
+    pub(super) containers: Vec<ContainerState>,
+    /// Its place among the waiting pods.
+    pub(super) ticket: Option<Ticket>,
+    /// Its tasks, from when all that it refers to exists until its launch.
+    pub(super) prepared: Option<Box<Group>>,
+    /// Why it cannot be launched, apart from resources.
+    pub(super) obstacle: Option<String>,
+    /// Launches that ended before any container ran, and the error of the latest.
+    pub(super) failed_launches: u32,
+    pub(super) launch_error: Option<String>,
+    pub(super) files: Files,
+    pub(super) address: Option<IpAddr>,
+    pub(super) started: Option<Timestamp>,
+    pub(super) unreachable_since: Option<Timestamp>,
+    pub(super) disruption: Option<Disruption>,
+    /// When its tasks were last told to stop, and with which grace period in seconds.
+    pub(super) killed: Option<(Timestamp, u64)>,
+    /// A hash of the last status that was sent, and its conditions.
+    pub(super) written: Option<u64>,
+    pub(super) conditions: Vec<PodCondition>,
+    /// Acknowledgements of terminal updates, which wait until the status is stored.
+    pub(super) unacknowledged: BTreeMap<TaskId, Call>,
+    pub(super) is_deletion_sent: bool,
+    pub(super) warned: BTreeSet<u64>,
+}
+
+impl PodState {
+    pub(super) fn new(pod: Box<Pod>) -> Self {
+        let nothing = PodStatus::default();
+        let stored = pod.status.as_ref().unwrap_or(&nothing);
+        let states = containers(&pod).filter_map(|(stage, container)| {
+            let mut known = list(&stored.init_container_statuses)
+                .iter()
+                .chain(list(&stored.container_statuses));
+            let known = known.find(|it| it.name == container.name).cloned();
+            let status = known.unwrap_or_else(|| status::initial(&pod, container));
+            Some(ContainerState {
+                stage,
+                task: task_id(&pod, &container.name).ok()?,
+                is_over: status::terminated(&status).is_some(),
+                status,
+                sequence: 0,
+            })
+        });
+        Self {
+            node: None,
+            role: None,
+            run: Run::Unlaunched(Timestamp::from_secs(0)),
+            containers: states.collect(),
+            ticket: None,
+            prepared: None,
+            obstacle: None,
+            failed_launches: 0,
+            launch_error: None,
+            files: Files::default(),
+            address: text(&stored.pod_ip).parse().ok(),
+            started: stored.start_time.as_ref().map(status::timestamp),
+            unreachable_since: None,
+            disruption: None,
+            killed: None,
+            written: None,
+            conditions: list(&stored.conditions).to_vec(),
+            unacknowledged: BTreeMap::new(),
+            is_deletion_sent: false,
+            warned: BTreeSet::new(),
+            pod,
+        }
+    }
+
+    pub(super) fn namespace(&self) -> &str {
+        text(&self.pod.metadata.namespace)
+    }
+
+    pub(super) fn name(&self) -> &str {
+        text(&self.pod.metadata.name)
+    }
+
+    /// Its path at the API server.
+    pub(super) fn path(&self) -> String {
+        format!(
+            "/api/v1/namespaces/{}/pods/{}",
+            self.namespace(),
+            self.name()
+        )
+    }
+
+    pub(super) fn is_deleted(&self) -> bool {
+        self.pod.metadata.deletion_timestamp.is_some()
+    }
+
+    /// Whether its stored phase is final.
+    pub(super) fn is_finished(&self) -> bool {
+        let phase = self.pod.status.as_ref().map(|it| text(&it.phase));
+        matches!(phase, Some("Succeeded" | "Failed"))
+    }
+
+    pub(super) fn has_run(&self) -> bool {
+        self.containers.iter().any(|it| status::has_run(&it.status))
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.conditions
+            .iter()
+            .any(|it| it.type_ == "Ready" && it.status == "True")
+    }
+
+    pub(super) fn statuses(&self) -> Vec<(Stage, &ContainerStatus)> {
+        self.containers
+            .iter()
+            .map(|it| (it.stage, &it.status))
+            .collect()
+    }
+
+    pub(super) fn live_tasks(&self) -> impl Iterator<Item = &TaskId> {
+        self.containers
+            .iter()
+            .filter(|it| !it.is_over)
+            .map(|it| &it.task)
+    }
+
+    pub(super) fn controller(&self) -> Option<&OwnerReference> {
+        list(&self.pod.metadata.owner_references)
+            .iter()
+            .find(|it| it.controller == Some(true))
+    }
+
+    /// What kube-scheduler said when it found no node.
+    pub(super) fn scheduler_refusal(&self) -> Option<&str> {
+        let conditions = list(&self.pod.status.as_ref()?.conditions);
+        let refusal = conditions
+            .iter()
+            .find(|it| it.type_ == "PodScheduled" && it.status == "False");
+        refusal.map(|it| text(&it.message))
+    }
+
+    /// Pods of one controller share a disruption budget.
+    pub(super) fn budget(&self) -> &str {
+        self.controller()
+            .map_or_else(|| text(&self.pod.metadata.uid), |it| &it.uid)
+    }
+
+    /// Pods that run to completion are preempted like batch jobs, and the others like apps.
+    pub(super) fn policy(&self) -> TaskPolicy {
+        let is_service = ["", "Always"].contains(&text(&spec_of(&self.pod).restart_policy));
+        TaskPolicy {
+            priority: if is_service { PRIORITY_SERVICE } else { 0 },
+            run_time: if is_service {
+                RunTime::Unlimited
+            } else {
+                RunTime::Finite
+            },
+            demand: self.ticket.as_ref().map(|ticket| ticket.key.clone()),
+            budget: Some(self.budget().to_owned()),
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Waiting pods as demand for the master. Pods with equal needs and nodes share an entry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_framework_sdk::demand::{AgentGroup, Demands, ENTRIES_MAX, RunTime, Shape, Waiting};
+use allotment_framework_sdk::runtime::RequestId;
+use allotment_framework_sdk::{AgentId, Call, Name, OfferId, Resources, Role, Timestamp, Wants};
+
+use super::pod::Uid;
+use super::{Core, Effect, Response, Work};
+use crate::spec::volumes::{self, Disk};
+use crate::spec::{fingerprint, resources, spec_of, status};
+
+/// The most roles that the master lets a framework have. Further ones wait for a place.
+const ROLES_MAX: usize = 1000;
+
+/// A pod's place in an entry.
+#[derive(Debug)]
+pub(super) struct Ticket {
+    pub(super) key: String,
+    pub(super) step: Step,
+    /// The offer in which its resources are set aside.
+    pub(super) offer: Option<OfferId>,
+}
+
+/// How far a waiting pod is with kube-scheduler. Each time is when the step expires.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The scheduler waits for our answer to its filter call.
+    Filtering(RequestId, Timestamp),
+    /// It was refused with the reason of this hash, and the scheduler waits for a change.
+    Parked(u64),
+    /// The scheduler was asked to try again.
+    Woken(Timestamp),
+    /// It passed the filter.
+    Passed(Timestamp),
+    /// The scheduler has chosen this node, and waits for our answer.
+    Binding(RequestId, String, Timestamp),
+    Bound,
+}
+
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) role: Role,
+    pub(super) needs: Resources,
+    pub(super) disks: Vec<Disk>,
+    pub(super) eligible: BTreeSet<AgentId>,
+    priority: i32,
+    run_time: RunTime,
+    /// Oldest first.
+    pub(super) pods: BTreeSet<(Timestamp, Uid)>,
+    /// The kind of reason that its pods were last told, and when.
+    pub(super) told: Option<(String, Timestamp)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Queue {
+    own_role: Role,
+    pub(super) entries: BTreeMap<String, Entry>,
+    /// The role of each pod that the scheduler has yet to ask about.
+    pub(super) expected: BTreeMap<Uid, Role>,
+    pub(super) demands: Demands,
+    subscribed: BTreeSet<Role>,
+    /// Roles whose statement may be out of date.
+    pub(super) changed: BTreeSet<Role>,
+    /// Offers were refused for a while, or are suppressed.
+    pub(super) is_filtered: bool,
+    /// There is a new use for them.
+    pub(super) has_news: bool,
+}
+
+impl Queue {
+    pub(super) fn new(own_role: Role) -> Self {
+        let mut demands = Demands::default();
+        demands.watch_agents = true;
+        Self {
+            own_role,
+            entries: BTreeMap::new(),
+            expected: BTreeMap::new(),
+            demands,
+            subscribed: BTreeSet::new(),
+            changed: BTreeSet::new(),
+            is_filtered: true,
+            has_news: false,
+        }
+    }
+
+    pub(super) fn on_subscribed(&mut self) {
+        self.subscribed.clear();
+        (self.is_filtered, self.has_news) = (true, true);
+    }
+
+    /// Makes the next turn send a statement, which carries the changed budgets.
+    pub(super) fn touch(&mut self) {
+        self.changed.insert(self.own_role.clone());
+    }
+
+    /// The entries in the order in which they are served.
+    pub(super) fn in_order(&self) -> Vec<(&String, &Entry)> {
+        let mut entries: Vec<_> = self.entries.iter().collect();
+        entries.sort_by_key(|(_, entry)| (std::cmp::Reverse(entry.priority), entry.pods.first()));
+        entries
+    }
+}
+
+fn created(pod: &k8s_openapi::api::core::v1::Pod) -> Timestamp {
+    let time = pod.metadata.creation_timestamp.as_ref();
+    time.map_or(Timestamp::from_secs(0), status::timestamp)
+}
+
+impl Core {
+    /// Puts a pod that has a role into the entry for these agents.
+    pub(super) fn enqueue(&mut self, uid: &Uid, eligible: BTreeSet<AgentId>, step: Step) {
+        self.dequeue(uid);
+        let Some(state) = self.pods.get_mut(uid) else {
+            return;
+        };
+        let Some(role) = state.role.clone() else {
+            return;
+        };
+        let needs = resources::of_pod(&state.pod);
+        let disks = volumes::disks(&self.objects, &state.pod);
+        let priority = spec_of(&state.pod).priority.unwrap_or(0);
+        let run_time = state.policy().run_time;
+        let shape = (
+            role.as_str(),
+            needs.to_string(),
+            &disks,
+            &eligible,
+            priority,
+            run_time.text(),
+        );
+        let key = format!("{} {:08x}", state.namespace(), fingerprint(&shape) >> 16);
+        self.queue.changed.insert(role.clone());
+        self.queue.has_news = true;
+        let entry = self
+            .queue
+            .entries
+            .entry(key.clone())
+            .or_insert_with(|| Entry {
+                role,
+                needs,
+                disks,
+                eligible,
+                priority,
+                run_time,
+                pods: BTreeSet::new(),
+                told: None,
+            });
+        entry.pods.insert((created(&state.pod), uid.clone()));
+        state.ticket = Some(Ticket {
+            key,
+            step,
+            offer: None,
+        });
+        self.mark(Work::Offers);
+    }
+
+    /// Takes a pod out of its entry, and answers a call that waits for it.
+    pub(super) fn dequeue(&mut self, uid: &Uid) {
+        self.release(uid);
+        self.queue.expected.remove(uid);
+        let Some(state) = self.pods.get_mut(uid) else {
+            return;
+        };
+        state.prepared = None;
+        let Some(ticket) = state.ticket.take() else {
+            return;
+        };
+        if let Some(entry) = self.queue.entries.get_mut(&ticket.key) {
+            entry.pods.remove(&(created(&state.pod), uid.clone()));
+            self.queue.changed.insert(entry.role.clone());
+            if entry.pods.is_empty() {
+                self.queue.entries.remove(&ticket.key);
+            }
+        }
+        if let Step::Filtering(id, _) | Step::Binding(id, ..) = ticket.step {
+            self.respond(id, Response::Retry("the pod has changed".to_owned()));
+        }
+        self.mark(Work::Offers);
+    }
+
+    pub(super) fn ticket(&mut self, uid: &str) -> Option<&mut Ticket> {
+        self.pods.get_mut(uid)?.ticket.as_mut()
+    }
+
+    fn waiting(&self, key: &str, entry: &Entry) -> Waiting {
+        let mut needs = entry.needs.clone();
+        let exists = |disk: &&Disk| {
+            entry
+                .eligible
+                .iter()
+                .any(|agent| self.has_volume(agent, &disk.id))
+        };
+        for disk in entry.disks.iter().filter(|disk| !exists(disk)) {
+            needs.add(&Resources::EMPTY.with_scalar(Name::DISK, disk.size));
+        }
+        let mut shape = Shape::new(needs);
+        shape.eligible = Some(AgentGroup::only(entry.eligible.iter().cloned()));
+        let mut waiting = Waiting::new(key, vec![shape], entry.pods.len());
+        waiting.priority = self.pods_priority(entry);
+        waiting.run_time = entry.run_time;
+        waiting.spread = entry.pods.len() > 1;
+        waiting.volumes = !entry.disks.is_empty();
+        waiting
+    }
+
+    /// A PriorityClass orders a team's own pods. Towards its apps and jobs, pods count like them.
+    fn pods_priority(&self, entry: &Entry) -> i32 {
+        let first = entry.pods.first().and_then(|(_, uid)| self.pods.get(uid));
+        first.map_or(0, |state| state.policy().priority)
+    }
+
+    /// Tells the master what has changed.
+    pub(super) fn state_demand(&mut self) {
+        let queue = &self.queue;
+        if queue.subscribed.is_empty() || !queue.changed.is_subset(&queue.subscribed) {
+            self.subscribe_roles();
+        }
+        let changed = std::mem::take(&mut self.queue.changed);
+        let known = changed
+            .iter()
+            .filter(|role| self.queue.subscribed.contains(*role));
+        let mut stated: BTreeMap<&Role, Vec<Waiting>> =
+            known.map(|role| (role, Vec::new())).collect();
+        if !stated.is_empty() {
+            for (key, entry) in self.queue.in_order() {
+                if let Some(all) = stated
+                    .get_mut(&entry.role)
+                    .filter(|it| it.len() < ENTRIES_MAX)
+                {
+                    all.push(self.waiting(key, entry));
+                }
+            }
+        }
+        for (role, waiting) in stated {
+            self.queue.demands.keep_offers = self.claims.wants_offers(role);
+            let call = self.queue.demands.state(role, waiting);
+            self.out
+                .then
+                .extend(call.map(|(call, extras)| Effect::Call(call, extras)));
+        }
+        if std::mem::take(&mut self.queue.has_news) && std::mem::take(&mut self.queue.is_filtered) {
+            self.call(Call::Revive);
+        }
+    }
+
+    fn subscribe_roles(&mut self) {
+        let waiting = self.queue.entries.values().map(|entry| &entry.role);
+        let running = self.pods.values().filter_map(|state| state.role.as_ref());
+        let mut roles = BTreeSet::from([self.queue.own_role.clone()]);
+        for role in waiting.chain(self.claims.roles()).chain(running) {
+            if roles.len() < ROLES_MAX {
+                roles.insert(role.clone());
+            }
+        }
+        if roles == self.queue.subscribed {
+            return;
+        }
+        self.call(Call::Update {
+            roles: roles.iter().cloned().collect(),
+            wants: Wants::default(),
+        });
+        self.queue.demands.reset();
+        self.queue.subscribed.clone_from(&roles);
+        self.queue.changed = roles;
+    }
+}

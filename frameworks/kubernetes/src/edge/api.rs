@@ -1,0 +1,52 @@
+//! Sends the core's writes to the API server.
+
+use std::time::Duration;
+
+use http::Method;
+use http::header::CONTENT_TYPE;
+use tracing::{debug, warn};
+
+use crate::core::{Failed, Verb, Write};
+
+/// Longer than an admission webhook may take.
+const TIMEOUT: Duration = Duration::from_secs(35);
+
+pub(super) async fn send(client: &kube::Client, write: Write) -> Result<String, Failed> {
+    let (method, content_type, query) = match write.verb {
+        Verb::Create => (Method::POST, "application/json", ""),
+        Verb::Delete => (Method::DELETE, "application/json", ""),
+        Verb::Patch => (Method::PATCH, "application/strategic-merge-patch+json", ""),
+        Verb::Apply => (
+            Method::PATCH,
+            "application/apply-patch+yaml",
+            "?fieldManager=allotment&force=true",
+        ),
+    };
+    let failed = |code, message: String| Failed { code, message };
+    let request = http::Request::builder()
+        .method(method)
+        .uri(format!("{}{query}", write.path))
+        .header(CONTENT_TYPE, content_type)
+        .body(write.body.into_bytes())
+        .map_err(|error| failed(400, error.to_string()))?;
+    let result = match tokio::time::timeout(TIMEOUT, client.request_text(request)).await {
+        Ok(Ok(body)) => Ok(body),
+        Ok(Err(kube::Error::Api(status))) => Err(failed(status.code, status.message)),
+        Ok(Err(error)) => Err(failed(503, error.to_string())),
+        Err(_) => Err(failed(503, "the API server did not respond".to_owned())),
+    };
+    result.inspect_err(|Failed { code, message }| match code {
+        404 | 409 | 429 | 503 => debug!(
+            path = write.path,
+            code,
+            reason = message,
+            "write not applied"
+        ),
+        _ => warn!(
+            path = write.path,
+            code,
+            reason = message,
+            "the API server rejected a write"
+        ),
+    })
+}

@@ -1,0 +1,139 @@
+//! The loopback port at which the API server and the scheduler call the framework. Only the
+//! control plane has a certificate for it.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_framework_sdk::Sandboxes;
+use allotment_framework_sdk::runtime::Handle;
+use anyhow::Context as _;
+use axum::Router;
+use axum::routing::{any, get, post};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use http::StatusCode;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Timeout, timeout};
+use tokio_rustls::server::TlsStream;
+use tokio_rustls::{Accept, TlsAcceptor};
+
+use super::login::Signer;
+use super::{exec, extender, login, logs};
+use crate::core::{Core, Target};
+use crate::plane::FrameworkFile;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDSHAKES_MAX: usize = 256;
+
+/// What the handlers share.
+#[derive(Clone)]
+pub(super) struct Site {
+    pub(super) handle: Handle<Core>,
+    pub(super) sandboxes: Sandboxes,
+    pub(super) signer: Arc<Signer>,
+}
+
+/// An error in the kubelet's format, which kubectl prints.
+pub(super) type Rejection = (StatusCode, String);
+
+pub(super) fn invalid(message: impl ToString) -> Rejection {
+    (StatusCode::BAD_REQUEST, message.to_string())
+}
+
+impl Site {
+    pub(super) async fn target(
+        &self,
+        (namespace, pod, container): (String, String, String),
+    ) -> Result<Target, Rejection> {
+        let found = self
+            .handle
+            .peek(move |core| core.target(&(namespace, pod), &container))
+            .await;
+        found
+            .map_err(|failure| (failure.status, failure.message))?
+            .map_err(invalid)
+    }
+}
+
+/// Binds the port, and returns the task that serves it.
+pub(super) async fn serve(
+    file: &FrameworkFile,
+    site: Site,
+) -> anyhow::Result<impl Future<Output = ()> + use<>> {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, file.plane.node_port()));
+    let tcp = TcpListener::bind(address).await.with_context(|| {
+        format!("cannot listen on {address}; free the port, or pass another --port to `allot kubernetes up`")
+    })?;
+    let listener = TlsListener {
+        tcp,
+        acceptor: acceptor(file)?,
+        handshakes: FuturesUnordered::new(),
+    };
+    let router = Router::new()
+        .route("/filter", post(extender::filter))
+        .route("/bind", post(extender::bind))
+        .route("/authenticate", post(login::review))
+        .route("/containerLogs/{namespace}/{pod}/{container}", get(logs::read))
+        .route("/exec/{namespace}/{pod}/{container}", any(exec::exec))
+        .route("/attach/{namespace}/{pod}/{container}", any(exec::attach))
+        .fallback(async || {
+            let served = "Allotment's nodes serve only logs, exec and attach; to reach a port, use a NodePort Service";
+            (StatusCode::NOT_IMPLEMENTED, served)
+        })
+        .with_state(site);
+    Ok(async move {
+        let _never_ends = axum::serve(listener, router).await;
+    })
+}
+
+fn acceptor(file: &FrameworkFile) -> anyhow::Result<TlsAcceptor> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(
+        file.internal_authority.as_bytes(),
+    )?)?;
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
+    let identity = file.server_identity.as_bytes();
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier.build()?)
+        .with_single_cert(
+            vec![CertificateDer::from_pem_slice(identity)?],
+            PrivateKeyDer::from_pem_slice(identity)?,
+        )?;
+    Ok(Arc::new(config).into())
+}
+
+struct TlsListener {
+    tcp: TcpListener,
+    acceptor: TlsAcceptor,
+    handshakes: FuturesUnordered<Timeout<Accept<TcpStream>>>,
+}
+
+impl axum::serve::Listener for TlsListener {
+    type Io = TlsStream<TcpStream>;
+    type Addr = ();
+
+    async fn accept(&mut self) -> (Self::Io, ()) {
+        loop {
+            tokio::select! {
+                (stream, _) = axum::serve::Listener::accept(&mut self.tcp), if self.handshakes.len() < HANDSHAKES_MAX => {
+                    let _only_slower = stream.set_nodelay(true);
+                    self.handshakes.push(timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream)));
+                }
+                Some(handshake) = self.handshakes.next() => {
+                    if let Ok(Ok(stream)) = handshake {
+                        return (stream, ());
+                    }
+                }
+            }
+        }
+    }
+
+    fn local_addr(&self) -> std::io::Result<()> {
+        Ok(())
+    }
+}

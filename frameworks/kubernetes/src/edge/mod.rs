@@ -1,0 +1,205 @@
+//! The framework as a [`Service`] of the SDK's runtime.
+//!
+//! - `api`: writes to the API server. `watch`: its objects.
+//! - `listener`: the TLS port for the control plane, which serves `extender`, `logs` and `exec`.
+//! - `login`: tokens for Allotment's users.
+
+mod api;
+mod exec;
+mod extender;
+mod listener;
+mod login;
+mod logs;
+mod watch;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_framework_sdk::proto::allot::Ipv4Range;
+use allotment_framework_sdk::runtime::{
+    self, Access, Context, Input, InputOf, Launch, Metric, Replicated, Routes, Running, Service,
+    StartError, Term,
+};
+use allotment_framework_sdk::{AgentId, Capability, Cluster, Event, Sandboxes, Scheduler};
+use anyhow::Context as _;
+
+pub use self::login::Login;
+use crate::NAME;
+use crate::core::{Core, Effect, Notice, Settings};
+use crate::plane::{self, FrameworkFile};
+
+/// How long pods outlive the framework's process.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The settings of the framework's process, which runs on the control plane's host.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The settings of every framework.
+    pub launch: Launch,
+    /// The file with the keys and addresses that `allot kubernetes up` has chosen.
+    pub file: PathBuf,
+}
+
+/// Starts to serve.
+///
+/// # Errors
+/// The settings are invalid, or a port is taken.
+pub async fn start(config: Config) -> Result<Running, StartError> {
+    let service = Kubernetes::new(&config)
+        .await
+        .map_err(StartError::Framework)?;
+    let launch = config.launch;
+    // Pods then run as their teams' accounts, and a service account may always name itself.
+    let account = launch.credentials.material().and_then(|it| it.identity());
+    let subscription = allotment_framework_sdk::Config {
+        masters: launch.masters,
+        name: NAME.to_owned(),
+        user: account.map_or(launch.user, |it| it.principal().to_owned()),
+        roles: vec![launch.role_if_new.unwrap_or(launch.role)],
+        failover_timeout: FAILOVER_TIMEOUT,
+        capabilities: BTreeSet::from([Capability::Shared, Capability::Gpus]),
+        suppressed: true,
+        ..Default::default()
+    };
+    let process = runtime::Config {
+        advertised_url: launch.advertised_url,
+        credentials: launch.credentials,
+        leader_lease: launch.leader_lease,
+        // Its ports on the control plane's host exclude a second process.
+        alone: true,
+        ..runtime::Config::new(subscription, launch.listen)
+    };
+    runtime::serve(service, (), process).await
+}
+
+struct Kubernetes {
+    file: FrameworkFile,
+    settings: Settings,
+    client: kube::Client,
+    signer: Arc<login::Signer>,
+    sandboxes: Sandboxes,
+}
+
+impl Kubernetes {
+    async fn new(config: &Config) -> anyhow::Result<Self> {
+        let read = async {
+            anyhow::Ok(serde_json::from_slice(
+                &tokio::fs::read(&config.file).await?,
+            )?)
+        };
+        let file: FrameworkFile = read.await.with_context(|| {
+            format!(
+                "cannot read {}; `allot kubernetes up` writes that file and starts this process",
+                config.file.display()
+            )
+        })?;
+        let (plane, range) = (&file.plane, file.plane.service_range);
+        let settings = Settings {
+            api_server: (AgentId::parse(&plane.agent)?, plane.port),
+            node_port: plane.node_port(),
+            service_range: Ipv4Range {
+                address: range.network().to_bits(),
+                prefix_length: range.prefix_len().into(),
+            },
+            is_secured: config.launch.credentials.are_there(),
+        };
+        Ok(Self {
+            client: plane::client(&file.kubeconfig).await?,
+            signer: Arc::new(login::Signer::new(&file.server_identity)),
+            sandboxes: Sandboxes::new(&config.launch.masters)?,
+            settings,
+            file,
+        })
+    }
+}
+
+impl Service for Kubernetes {
+    type Framework = Core;
+    type Storage = Replicated;
+    type Edge = Cluster;
+    type State = ();
+
+    const NAME: &'static str = NAME;
+    const WHY: Access = Access::PerObject;
+
+    fn routes(routes: Routes<Self>) -> Routes<Self> {
+        routes.route(
+            "/v1/login",
+            Access::PerObject,
+            axum::routing::post(login::issue),
+        )
+    }
+
+    async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<(Settings, Cluster, ())> {
+        let site = listener::Site {
+            handle: term.handle.clone(),
+            sandboxes: self.sandboxes.clone(),
+            signer: Arc::clone(&self.signer),
+        };
+        term.tasks.spawn(listener::serve(&self.file, site).await?);
+        watch::start(&self.client, &term.handle, term.tasks);
+        Ok((self.settings.clone(), term.process.cluster.clone(), ()))
+    }
+
+    async fn perform(&self, cluster: &mut Cluster, effect: Effect, context: &mut Context<Self>) {
+        match effect {
+            Effect::Call(call, extras) => context.call_with(call, extras),
+            Effect::Respond(id, response) => context.respond(id, response),
+            Effect::Write(slot, write) => {
+                let client = self.client.clone();
+                context.spawn(async move {
+                    Some(Notice::Written(slot, api::send(&client, write).await))
+                });
+            }
+            Effect::Resolve(agent, host) => {
+                context.spawn(async move { Some(Notice::Resolved(agent, resolve(&host).await)) });
+            }
+            Effect::ListAgents => {
+                let cluster = cluster.clone();
+                context.spawn(async move {
+                    let agents = cluster.agents().await.ok();
+                    Some(Notice::Agents(
+                        agents.map(|all| all.into_iter().map(|it| it.id).collect()),
+                    ))
+                });
+            }
+        }
+    }
+
+    fn annotate(input: &InputOf<Core>, scheduler: &Scheduler) -> Vec<Notice> {
+        let Input::Event(Event::Update(update)) = input else {
+            return Vec::new();
+        };
+        let progress = scheduler.progress(update).map(Box::new);
+        Vec::from_iter(progress.map(|progress| Notice::Progress(update.task.clone(), progress)))
+    }
+
+    fn metrics(&self, core: Option<&Core>) -> Vec<Metric> {
+        let (waiting, running) = core.map(Core::counts).unwrap_or_default();
+        vec![
+            Metric::gauge("pods_waiting", "Pods that are not launched yet", waiting),
+            Metric::gauge("pods_running", "Pods that have tasks", running),
+        ]
+    }
+}
+
+async fn resolve(host: &str) -> Result<IpAddr, String> {
+    let found = tokio::net::lookup_host((host, 0))
+        .await
+        .map_err(|error| error.to_string());
+    let address = found.and_then(|mut all| {
+        all.find(|it| it.is_ipv4())
+            .ok_or_else(|| "it has no IPv4 address".to_owned())
+    });
+    let address = address.inspect_err(|error| {
+        tracing::warn!(
+            host,
+            error,
+            "cannot resolve an agent's host, so it has no node"
+        )
+    });
+    address.map(|address| address.ip())
+}

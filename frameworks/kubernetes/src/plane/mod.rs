@@ -1,0 +1,186 @@
+//! The control plane: upstream's four programs and the framework, as apps on one agent.
+//!
+//! - `keys`: its certificates. `apps`: the apps' definitions and files. [`backup`]: etcd's content.
+
+mod apps;
+pub mod backup;
+mod keys;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ipnet::Ipv4Net;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+pub use self::apps::{GUARANTEE, JOIN_SECRET, PROGRAMS, files, group};
+pub use self::keys::Keys;
+
+/// The Kubernetes version of the default images, and of the tests.
+pub const VERSION: &str = "v1.34.3";
+/// How many consecutive ports the control plane uses.
+pub const N_PORTS: u16 = 5;
+
+/// Where the programs come from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Programs {
+    /// A directory on the control plane's host.
+    Binaries(String),
+    /// A repository with upstream's images.
+    Images(String),
+}
+
+/// The control plane's settings. They are stored with its keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plane {
+    /// The id of its agent.
+    pub agent: String,
+    /// That agent's host name, for the apps' constraint.
+    pub hostname: String,
+    /// Where clients reach that host.
+    pub host: String,
+    /// The API server's port, and the first of [`N_PORTS`].
+    pub port: u16,
+    /// Where the programs come from.
+    pub programs: Programs,
+    /// The path of `allot` on that host.
+    pub allot: String,
+    /// The range of Services' cluster IPs.
+    #[serde(with = "range_text")]
+    pub service_range: Ipv4Net,
+    /// The first and last node port.
+    pub node_ports: (u16, u16),
+}
+
+/// What the masters store as one secret. Its format is stable.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Installation {
+    /// The settings.
+    pub plane: Plane,
+    /// The keys, from which all certificates are issued.
+    pub keys: Keys,
+}
+
+/// The framework's configuration file.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FrameworkFile {
+    pub(crate) plane: Plane,
+    pub(crate) kubeconfig: String,
+    pub(crate) authority: String,
+    pub(crate) internal_authority: String,
+    pub(crate) server_identity: String,
+}
+
+impl Plane {
+    /// The API server's URL.
+    pub fn server(&self) -> String {
+        format!("https://{}:{}", self.host, self.port)
+    }
+
+    const fn etcd_port(&self) -> u16 {
+        self.port + 1
+    }
+
+    const fn etcd_peer_port(&self) -> u16 {
+        self.port + 2
+    }
+
+    pub(crate) const fn node_port(&self) -> u16 {
+        self.port + 3
+    }
+
+    const fn framework_port(&self) -> u16 {
+        self.port + 4
+    }
+}
+
+/// A kubeconfig with one context, named `allot`.
+pub fn kubeconfig(server: &str, authority: &str, namespace: &str, user: &Value) -> Value {
+    let cluster =
+        json!({ "server": server, "certificate-authority-data": STANDARD.encode(authority) });
+    json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{ "name": "allot", "cluster": cluster }],
+        "users": [{ "name": "allot", "user": user }],
+        "contexts": [{ "name": "allot", "context": { "cluster": "allot", "user": "allot", "namespace": namespace } }],
+        "current-context": "allot",
+    })
+}
+
+/// A client for the server in a kubeconfig.
+pub(crate) async fn client(kubeconfig: &str) -> anyhow::Result<kube::Client> {
+    let file = Kubeconfig::from_yaml(kubeconfig)?;
+    let mut config =
+        kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
+    // Like Allotment's other connections, these ignore HTTPS_PROXY. Callers do their own retries.
+    (config.proxy_url, config.default_retry) = (None, false);
+    Ok(config.try_into()?)
+}
+
+impl Installation {
+    /// An administrator's kubeconfig, which works without the framework.
+    ///
+    /// # Errors
+    /// The stored keys are damaged.
+    pub fn admin_kubeconfig(&self) -> anyhow::Result<Value> {
+        self.keys
+            .kubeconfig(&self.plane.server(), "allot:admin", Some("system:masters"))
+    }
+
+    /// What the cluster still lacks before pods can run, if anything.
+    ///
+    /// # Errors
+    /// The stored keys are damaged.
+    pub async fn unready(&self) -> anyhow::Result<Option<String>> {
+        let client = client(&self.admin_kubeconfig()?.to_string()).await?;
+        let checks = [
+            ("/readyz", "ok", "the API server is not ready"),
+            (
+                "/api/v1/namespaces/default/serviceaccounts/default",
+                "",
+                "the controller manager is not running",
+            ),
+            (
+                "/api/v1/namespaces/default/configmaps/kube-root-ca.crt",
+                "",
+                "the controller manager is not running",
+            ),
+            (
+                "/apis/storage.k8s.io/v1/storageclasses",
+                "provisioner",
+                "the framework is not running",
+            ),
+            (
+                "/api/v1/nodes",
+                "AgentActive",
+                "no agent is a node; upgrade the agents, and run them as root",
+            ),
+        ];
+        for (path, expected, problem) in checks {
+            let request = client.request_text(http::Request::get(path).body(Vec::new())?);
+            match tokio::time::timeout(std::time::Duration::from_secs(5), request).await {
+                Ok(Ok(body)) if body.contains(expected) => {}
+                _ => return Ok(Some(problem.to_owned())),
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Stores a range as `10.215.0.0/16`.
+mod range_text {
+    use ipnet::Ipv4Net;
+    use serde::{Deserialize as _, Deserializer, Serializer, de};
+
+    pub(super) fn serialize<S: Serializer>(range: &Ipv4Net, out: S) -> Result<S::Ok, S::Error> {
+        out.collect_str(range)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Ipv4Net, D::Error> {
+        String::deserialize(from)?
+            .parse()
+            .map_err(de::Error::custom)
+    }
+}

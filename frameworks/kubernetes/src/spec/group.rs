@@ -1,0 +1,201 @@
+//! A pod as a task group of the default executor.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use allotment_framework_sdk::demand::TaskPolicy;
+use allotment_framework_sdk::groups::SharedVolumes;
+use allotment_framework_sdk::proto::allot::shared_volume;
+use allotment_framework_sdk::proto::mesos::{
+    ContainerInfo, NetworkInfo, container_info, network_info,
+};
+use allotment_framework_sdk::{
+    Executor, ExecutorId, Extras, IdError, Operation, Resources, Task, TaskId, carve,
+};
+use k8s_openapi::api::core::v1::Pod;
+
+use super::node::NodeFacts;
+use super::volumes::TokenKind;
+use super::{
+    Objects, Stage, container, containers, environment, list, resources, spec_of, text, volumes,
+};
+
+/// The most bytes of files in a pod's volumes. They travel with its launch.
+const FILES_LEN_MAX: usize = 3 << 20;
+
+/// A pod with its node and everything that it refers to.
+#[derive(Debug)]
+pub(crate) struct Placed<'a> {
+    pub(crate) pod: &'a Pod,
+    pub(crate) node: &'a NodeFacts,
+    pub(crate) objects: &'a Objects,
+    pub(crate) tokens: &'a BTreeMap<TokenKind, String>,
+}
+
+impl Placed<'_> {
+    pub(super) fn namespace(&self) -> &str {
+        text(&self.pod.metadata.namespace)
+    }
+}
+
+/// A group that has no offered resources yet.
+#[derive(Debug)]
+pub(crate) struct Group {
+    executor: ExecutorId,
+    container: ContainerInfo,
+    tasks: Vec<(Task, BTreeMap<allotment_framework_sdk::Name, f64>)>,
+    /// Roughly its size on the wire.
+    pub(crate) len: usize,
+}
+
+/// `POD_NAMESPACE_CONTAINER_UID`. None of the parts has an underscore.
+pub(crate) fn task_id(pod: &Pod, container: &str) -> Result<TaskId, IdError> {
+    let meta = &pod.metadata;
+    let (name, namespace, uid) = (text(&meta.name), text(&meta.namespace), text(&meta.uid));
+    TaskId::parse(&format!("{name:.80}_{namespace}_{container}_{uid}"))
+}
+
+/// The uid of a task's pod.
+pub(crate) fn uid_of(task: &TaskId) -> &str {
+    task.as_str().rsplit('_').next().unwrap_or_default()
+}
+
+pub(super) fn hostname(pod: &Pod) -> String {
+    let name = match text(&spec_of(pod).hostname) {
+        "" => text(&pod.metadata.name),
+        name => name,
+    };
+    format!("{name:.63}")
+        .trim_end_matches(['-', '.'])
+        .to_owned()
+}
+
+pub(crate) fn grace(pod: &Pod) -> Duration {
+    let own = spec_of(pod).termination_grace_period_seconds;
+    let seconds = pod
+        .metadata
+        .deletion_grace_period_seconds
+        .or(own)
+        .unwrap_or(30);
+    Duration::from_secs(seconds.unsigned_abs().min(u32::MAX.into()))
+}
+
+/// Converts a pod. The error says what it waits for.
+pub(crate) fn build(placed: &Placed<'_>, policy: &TaskPolicy) -> Result<Group, String> {
+    let (pod, spec) = (placed.pod, spec_of(placed.pod));
+    let mut shared = Vec::new();
+    for volume in list(&spec.volumes) {
+        shared.extend(volumes::shared(placed, volume)?);
+    }
+    let files = shared.iter().filter_map(|volume| match &volume.source {
+        Some(shared_volume::Source::Files(all)) => Some(&all.files),
+        _ => None,
+    });
+    let mut len: usize = files.flatten().map(|file| file.content.len()).sum();
+    if len > FILES_LEN_MAX {
+        return Err(format!(
+            "the pod's ConfigMap and Secret volumes hold {len} bytes, and the limit is {FILES_LEN_MAX}; put the data into the image or a claim"
+        ));
+    }
+    let mut tasks = Vec::new();
+    let mut demand = policy.demand.clone();
+    for (stage, given) in containers(pod) {
+        let env = environment::variables(placed, given)?;
+        let command = container::command(placed, (stage, given), &env)?;
+        let id = task_id(pod, &given.name).map_err(|error| error.to_string())?;
+        let requests = match stage {
+            Stage::Init => Resources::EMPTY,
+            Stage::Sidecar | Stage::Main => resources::of_container(given),
+        };
+        let mut task = Task::new(id, requests, command);
+        task.name = format!(
+            "{}.{}.{}",
+            given.name,
+            text(&pod.metadata.name),
+            placed.namespace()
+        );
+        task.kill_grace = Some(grace(pod));
+        len += 2048
+            + env
+                .iter()
+                .map(|(name, value)| name.len() + value.len())
+                .sum::<usize>();
+        task.env = env;
+        let policy = TaskPolicy {
+            demand: demand.take_if(|_| stage == Stage::Main),
+            ..policy.clone()
+        };
+        policy.write(&mut task.labels);
+        tasks.push((task, resources::limits(given)));
+    }
+    let fs_group = spec.security_context.as_ref().and_then(|it| it.fs_group);
+    let container = ContainerInfo {
+        r#type: container_info::Type::Mesos.into(),
+        network_infos: network(pod).into_iter().collect(),
+        shared_volumes: Some(Box::new(SharedVolumes {
+            volumes: shared,
+            fs_group: fs_group.and_then(|id| u32::try_from(id).ok()),
+            share_ipc: Some(tasks.len() > 1 && spec.host_ipc != Some(true)),
+        })),
+        ..Default::default()
+    };
+    Ok(Group {
+        executor: ExecutorId::parse(text(&pod.metadata.uid)).map_err(|error| error.to_string())?,
+        container,
+        tasks,
+        len,
+    })
+}
+
+fn network(pod: &Pod) -> Option<NetworkInfo> {
+    let mappings = resources::host_ports(pod).map(|(host_port, container_port, protocol)| {
+        network_info::PortMapping {
+            host_port,
+            container_port,
+            protocol: Some(protocol),
+        }
+    });
+    (spec_of(pod).host_network != Some(true)).then(|| NetworkInfo {
+        name: Some("bridge".to_owned()),
+        port_mappings: mappings.collect(),
+        ..Default::default()
+    })
+}
+
+impl Group {
+    /// Its volumes of files, by name.
+    pub(crate) fn files(
+        &self,
+    ) -> impl Iterator<Item = (&String, &allotment_framework_sdk::groups::VolumeFiles)> {
+        let volumes = self
+            .container
+            .shared_volumes
+            .iter()
+            .flat_map(|it| &it.volumes);
+        volumes.filter_map(|volume| match &volume.source {
+            Some(shared_volume::Source::Files(files)) => Some((&volume.name, files)),
+            _ => None,
+        })
+    }
+
+    /// Divides the pod's resources among its tasks. The executor holds the rest.
+    pub(crate) fn launch(
+        self,
+        mut held: Resources,
+        host_user: Option<&str>,
+        extras: &mut Extras,
+    ) -> Operation {
+        let mut tasks = Vec::new();
+        for (mut task, limits) in self.tasks {
+            task.resources = carve(&mut held, &task.resources).unwrap_or(task.resources);
+            let more = extras.task(&task.id);
+            more.limits = limits;
+            more.host_user = host_user.map(str::to_owned);
+            tasks.push(task);
+        }
+        extras.executor(&self.executor).container = Some(self.container);
+        let mut executor = Executor::default_one(self.executor);
+        executor.resources = held;
+        Operation::LaunchGroup { executor, tasks }
+    }
+}

@@ -1,0 +1,169 @@
+//! An agent as a Node.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use allotment_framework_sdk::{AgentId, AttributeValue, Name, Offer, Resources, Timestamp};
+use serde_json::{Value, json};
+
+use super::resources::GPU;
+
+/// The label of a Node, and annotation of a PersistentVolume, that holds the agent's id.
+pub(crate) const AGENT: &str = "allot/agent";
+/// An agent has addresses for 253 containers.
+const PODS_MAX: u32 = 250;
+
+/// What pods need to know about their node.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct NodeFacts {
+    pub(crate) name: String,
+    pub(crate) address: IpAddr,
+    pub(crate) capacity: Resources,
+}
+
+fn is_label_text(text: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric();
+    text.len() <= 63
+        && text.starts_with(is_plain)
+        && text.ends_with(is_plain)
+        && text.chars().all(|c| is_plain(c) || "-_.".contains(c))
+}
+
+/// The `number`th name for an agent on this host, counting from 1.
+pub(crate) fn name(hostname: &str, number: usize) -> String {
+    let labels = hostname.split('.').map(|label| {
+        let label = label
+            .to_lowercase()
+            .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+        label.trim_matches('-').to_owned()
+    });
+    let joined = labels
+        .filter(|label| !label.is_empty())
+        .collect::<Vec<_>>()
+        .join(".");
+    let stem = match format!("{joined:.57}").trim_end_matches(['-', '.']) {
+        "" => "node".to_owned(),
+        stem => stem.to_owned(),
+    };
+    match number {
+        1 => stem,
+        _ => format!("{stem}-{number}"),
+    }
+}
+
+/// The host in an agent's URL.
+pub(crate) fn host(url: &str) -> &str {
+    let place = url.split_once("://").map_or(url, |(_, place)| place);
+    let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
+    host.trim_matches(['[', ']'])
+}
+
+/// The value of the label [`AGENT`].
+pub(crate) fn agent_label(agent: &AgentId) -> String {
+    match is_label_text(agent.as_str()) {
+        true => agent.to_string(),
+        false => format!("{:x}", super::fingerprint(&agent.as_str())),
+    }
+}
+
+fn architecture(agent: &Offer) -> &str {
+    let platform = agent.attributes.iter().find_map(|it| match &it.value {
+        AttributeValue::Text(text) if it.name == "allot.platform" => Some(text),
+        _ => None,
+    });
+    let stated = platform.and_then(|it| it.split(',').find_map(|pair| pair.strip_prefix("arch=")));
+    match stated.unwrap_or(std::env::consts::ARCH) {
+        "x86_64" | "X86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+/// The well-known labels, and the attributes that are valid as labels.
+pub(crate) fn labels(name: &str, agent: &Offer) -> BTreeMap<String, String> {
+    let attributes = agent.attributes.iter().filter_map(|attribute| {
+        let value = match &attribute.value {
+            AttributeValue::Text(text) => text.clone(),
+            AttributeValue::Scalar(number) => number.to_string(),
+            AttributeValue::Ranges(_) | AttributeValue::Set(_) => return None,
+        };
+        is_label_text(&attribute.name).then(|| (attribute.name.clone(), value))
+    });
+    let domain = agent.domain.as_ref();
+    let known = [
+        ("kubernetes.io/hostname", name),
+        ("kubernetes.io/os", "linux"),
+        ("kubernetes.io/arch", architecture(agent)),
+        (
+            "topology.kubernetes.io/region",
+            domain.map_or("", |it| &it.region),
+        ),
+        (
+            "topology.kubernetes.io/zone",
+            domain.map_or("", |it| &it.zone),
+        ),
+    ];
+    let known = known.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let id = [(AGENT.to_owned(), agent_label(&agent.agent))];
+    let all = attributes.chain(known).chain(id);
+    all.filter(|(_, value)| is_label_text(value)).collect()
+}
+
+/// The Node without its status.
+pub(crate) fn object(facts: &NodeFacts, agent: &Offer) -> Value {
+    json!({
+        "apiVersion": "v1",
+        "kind": "Node",
+        "metadata": {
+            "name": facts.name,
+            "labels": labels(&facts.name, agent),
+            "annotations": { AGENT: agent.agent.as_str() },
+        },
+    })
+}
+
+/// The Node's status. The API server reaches all nodes at `port` of its own host.
+pub(crate) fn status(facts: &NodeFacts, agent: &Offer, port: u16, now: Timestamp) -> Value {
+    let total = &facts.capacity;
+    let capacity = json!({
+        "cpu": format!("{}m", total.cpus().thousandths()),
+        "memory": format!("{}Mi", total.mem().whole()),
+        "ephemeral-storage": format!("{}Mi", total.disk().whole()),
+        GPU: total.scalar(&Name::GPUS).whole().to_string(),
+        "pods": PODS_MAX.to_string(),
+    });
+    json!({ "status": {
+        "capacity": capacity,
+        "allocatable": capacity,
+        "addresses": [
+            { "type": "InternalIP", "address": facts.address },
+            { "type": "Hostname", "address": facts.name },
+            { "type": "InternalDNS", "address": "localhost" },
+        ],
+        "daemonEndpoints": { "kubeletEndpoint": { "Port": port } },
+        "nodeInfo": {
+            "operatingSystem": "linux",
+            "architecture": architecture(agent),
+            "kubeletVersion": format!("{}-allot", crate::plane::VERSION),
+            "containerRuntimeVersion": concat!("allot://", env!("CARGO_PKG_VERSION")),
+        },
+        "conditions": [ready("True", "AgentActive", "the agent takes tasks", now)],
+    }})
+}
+
+/// The status of a node whose agent takes no tasks.
+pub(crate) fn inactive(now: Timestamp) -> Value {
+    let message = "the agent is disconnected, deactivated or draining; see `allot node list`";
+    json!({ "status": { "conditions": [ready("False", "AgentInactive", message, now)] } })
+}
+
+fn ready(status: &str, reason: &str, message: &str, now: Timestamp) -> Value {
+    json!({
+        "type": "Ready",
+        "status": status,
+        "reason": reason,
+        "message": message,
+        "lastHeartbeatTime": now.utc(),
+        "lastTransitionTime": now.utc(),
+    })
+}

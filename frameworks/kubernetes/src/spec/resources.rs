@@ -1,0 +1,115 @@
+//! Quantities, and the resources that a pod needs.
+
+use std::collections::BTreeMap;
+
+use allotment_framework_sdk::{Fixed, Name, Ranges, Resources};
+use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+use super::{Stage, containers, list, spec_of};
+
+/// The extended resource that stands for `gpus`.
+pub(crate) const GPU: &str = "nvidia.com/gpu";
+pub(crate) const MIB: f64 = 1_048_576.0;
+/// The requests of a container that states none. A LimitRange sets others.
+const DEFAULT_CPUS: Fixed = Fixed::from_thousandths(10);
+const DEFAULT_MEM: Fixed = Fixed::units(32);
+
+/// A quantity in its base unit. The API server has validated it.
+pub(crate) fn number(quantity: &Quantity) -> f64 {
+    let digits = quantity.0.trim_end_matches(char::is_alphabetic);
+    let suffix = &quantity.0[digits.len()..];
+    let power = |suffixes: [&str; 6]| {
+        (1..)
+            .zip(suffixes)
+            .find(|(_, it)| *it == suffix)
+            .map(|it| it.0)
+    };
+    let factor = match suffix {
+        "m" => 1e-3,
+        "u" => 1e-6,
+        "n" => 1e-9,
+        _ => power(["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"])
+            .map(|n| 1024_f64.powi(n))
+            .or_else(|| power(["k", "M", "G", "T", "P", "E"]).map(|n| 1000_f64.powi(n)))
+            .unwrap_or(1.0),
+    };
+    digits.parse::<f64>().map_or(0.0, |value| value * factor)
+}
+
+/// Rounds up, but not for the error of a decimal fraction.
+#[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
+pub(crate) fn whole(value: f64) -> u64 {
+    (value - 1e-6).ceil() as u64
+}
+
+/// Larger than any agent, and safe to add up.
+fn amount(thousandths: f64) -> Fixed {
+    Fixed::from_thousandths(whole(thousandths).min(1_000_000_000_000))
+}
+
+pub(crate) fn mebibytes(bytes: f64) -> Fixed {
+    amount((bytes / MIB).ceil() * 1000.0)
+}
+
+fn positive(amounts: Option<&BTreeMap<String, Quantity>>, name: &str) -> Option<f64> {
+    Some(number(amounts?.get(name)?)).filter(|value| *value > 0.0)
+}
+
+pub(super) fn request(container: &Container, name: &str) -> Option<f64> {
+    positive(container.resources.as_ref()?.requests.as_ref(), name)
+}
+
+pub(super) fn limit(container: &Container, name: &str) -> Option<f64> {
+    positive(container.resources.as_ref()?.limits.as_ref(), name)
+}
+
+/// What one container requests.
+pub(super) fn of_container(container: &Container) -> Resources {
+    let cpus = request(container, "cpu").map_or(DEFAULT_CPUS, |cores| amount(cores * 1000.0));
+    let mem = request(container, "memory").map_or(DEFAULT_MEM, mebibytes);
+    let gpus = limit(container, GPU).map_or(Fixed::ZERO, |count| amount(count * 1000.0));
+    Resources::cpus_mem(cpus, mem).with_scalar(Name::GPUS, gpus)
+}
+
+/// A container's limits, which are infinite where it states none.
+pub(super) fn limits(container: &Container) -> BTreeMap<Name, f64> {
+    let requested = of_container(container);
+    let cpus = limit(container, "cpu").map(|cores| amount(cores * 1000.0).max(requested.cpus()));
+    let mem = limit(container, "memory").map(|bytes| mebibytes(bytes).max(requested.mem()));
+    [(Name::CPUS, cpus), (Name::MEM, mem)]
+        .into_iter()
+        .map(|(name, most)| (name, most.map_or(f64::INFINITY, Fixed::as_f64)))
+        .collect()
+}
+
+/// What the pod needs without its volumes: its long-running containers, or its largest init
+/// container beside the sidecars.
+pub(crate) fn of_pod(pod: &Pod) -> Resources {
+    let mut needs = Resources::EMPTY;
+    for name in [Name::CPUS, Name::MEM, Name::GPUS] {
+        let of = |wanted: Stage| {
+            let chosen = containers(pod).filter(move |(stage, _)| *stage == wanted);
+            chosen.map(|(_, container)| of_container(container).scalar(&name))
+        };
+        let sum = |stage| of(stage).fold(Fixed::ZERO, Fixed::saturating_add);
+        let largest = of(Stage::Init).fold(sum(Stage::Main), Fixed::max);
+        let total = largest.saturating_add(sum(Stage::Sidecar));
+        needs = needs.with_scalar(name, total);
+    }
+    let ports = host_ports(pod).map(|(port, ..)| (port.into(), port.into()));
+    needs.with_ranges(Name::PORTS, Ranges::new(ports))
+}
+
+/// The host port, container port and protocol of each mapping. The host's network has none.
+pub(super) fn host_ports(pod: &Pod) -> impl Iterator<Item = (u32, u32, String)> {
+    let is_mapped = spec_of(pod).host_network != Some(true);
+    let mapped = containers(pod).filter(move |(stage, _)| is_mapped && *stage != Stage::Init);
+    let ports = mapped.flat_map(|(_, container)| list(&container.ports));
+    ports.filter_map(|port| {
+        let host = port.host_port.filter(|port| *port > 0)?;
+        let protocol = port.protocol.as_deref().unwrap_or("tcp").to_lowercase();
+        let container = port.container_port.unsigned_abs();
+        Some((host.unsigned_abs(), container, protocol))
+    })
+}

@@ -1,0 +1,250 @@
+//! The fields of a pod that cannot be honoured.
+
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SeccompProfile};
+
+use super::resources::GPU;
+use super::{containers, list, probes, spec_of, text};
+
+/// One sentence for each such field, which starts with the field's path.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Findings {
+    /// The pod cannot start.
+    pub(crate) errors: Vec<String>,
+    /// The pod runs without the field's effect.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The members of a volume that work.
+const VOLUME_FIELDS: [&str; 9] = [
+    "name",
+    "emptyDir",
+    "configMap",
+    "secret",
+    "projected",
+    "downwardAPI",
+    "persistentVolumeClaim",
+    "ephemeral",
+    "hostPath",
+];
+
+impl Findings {
+    fn reject(&mut self, is_set: bool, parent: &str, field: &str, fix: &str) {
+        if is_set {
+            let error = format!("{parent}.{field} is not supported; {fix}");
+            self.errors.push(error);
+        }
+    }
+
+    fn ignore(&mut self, is_set: bool, parent: &str, field: &str) {
+        if is_set {
+            let warning = format!("{parent}.{field} is not supported, and has no effect");
+            self.warnings.push(warning);
+        }
+    }
+}
+
+pub(crate) fn check(pod: &Pod) -> Findings {
+    let mut found = Findings::default();
+    check_pod(spec_of(pod), &mut found);
+    check_volumes(spec_of(pod), &mut found);
+    for (_, container) in containers(pod) {
+        let is_early = spec_of(pod)
+            .containers
+            .iter()
+            .all(|it| it.name != container.name);
+        let kind = if is_early {
+            "initContainers"
+        } else {
+            "containers"
+        };
+        let at = format!("spec.{kind}[{}]", container.name);
+        check_container(container, &at, &mut found);
+        check_resources(container, &at, &mut found);
+        found
+            .errors
+            .extend(probes::problems(container).map(|it| format!("{at}.{it}")));
+    }
+    found
+}
+
+fn is_local(profile: Option<&SeccompProfile>) -> bool {
+    profile.is_some_and(|profile| profile.type_ == "Localhost")
+}
+
+/// Charts often render an empty object.
+fn has_content<T: Default + PartialEq>(field: Option<&T>) -> bool {
+    field.is_some_and(|value| *value != T::default())
+}
+
+fn check_pod(spec: &PodSpec, found: &mut Findings) {
+    let (at, remove) = ("spec", "remove it");
+    found.reject(
+        spec.runtime_class_name.is_some(),
+        at,
+        "runtimeClassName",
+        remove,
+    );
+    let has_claims = !list(&spec.resource_claims).is_empty();
+    found.reject(has_claims, at, "resourceClaims", "request nvidia.com/gpu");
+    let is_foreign = spec.os.as_ref().is_some_and(|os| os.name != "linux");
+    found.reject(is_foreign, at, "os", "nodes run Linux");
+    let per_container = "set the resources of each container";
+    found.reject(
+        has_content(spec.resources.as_ref()),
+        at,
+        "resources",
+        per_container,
+    );
+    found.ignore(
+        !list(&spec.ephemeral_containers).is_empty(),
+        at,
+        "ephemeralContainers",
+    );
+    found.ignore(spec.host_users == Some(false), at, "hostUsers");
+    found.ignore(text(&spec.dns_policy) == "Default", at, "dnsPolicy Default");
+    let Some(security) = &spec.security_context else {
+        return;
+    };
+    let at = "spec.securityContext";
+    let is_local = is_local(security.seccomp_profile.as_ref());
+    found.reject(
+        is_local,
+        at,
+        "seccompProfile Localhost",
+        "use RuntimeDefault",
+    );
+    found.ignore(
+        has_content(security.se_linux_options.as_ref()),
+        at,
+        "seLinuxOptions",
+    );
+    found.ignore(security.app_armor_profile.is_some(), at, "appArmorProfile");
+    let is_strict = text(&security.supplemental_groups_policy) == "Strict";
+    found.ignore(is_strict, at, "supplementalGroupsPolicy");
+}
+
+fn check_volumes(spec: &PodSpec, found: &mut Findings) {
+    for volume in list(&spec.volumes) {
+        let at = format!("spec.volumes[{}]", volume.name);
+        let members = serde_json::to_value(volume).unwrap_or_default();
+        for field in members.as_object().into_iter().flat_map(|all| all.keys()) {
+            let is_foreign = !VOLUME_FIELDS.contains(&field.as_str());
+            found.reject(
+                is_foreign,
+                &at,
+                field,
+                "use a persistentVolumeClaim or hostPath",
+            );
+        }
+        for source in volume.projected.iter().flat_map(|it| list(&it.sources)) {
+            let fix = "use a configMap or secret";
+            found.reject(
+                source.cluster_trust_bundle.is_some(),
+                &at,
+                "clusterTrustBundle",
+                fix,
+            );
+            found.reject(source.pod_certificate.is_some(), &at, "podCertificate", fix);
+        }
+        if let Some(empty) = &volume.empty_dir {
+            let medium = text(&empty.medium);
+            found.reject(
+                !["", "Memory"].contains(&medium),
+                &at,
+                "emptyDir.medium",
+                "use Memory",
+            );
+            found.ignore(
+                medium.is_empty() && empty.size_limit.is_some(),
+                &at,
+                "emptyDir.sizeLimit",
+            );
+        }
+        if let Some(host) = &volume.host_path {
+            let is_relative = !host.path.starts_with('/');
+            found.reject(is_relative, &at, "hostPath.path", "use an absolute path");
+            let is_file = text(&host.type_) == "FileOrCreate";
+            found.reject(
+                is_file,
+                &at,
+                "hostPath.type FileOrCreate",
+                "create the file, and use File",
+            );
+        }
+    }
+}
+
+fn check_container(container: &Container, at: &str, found: &mut Findings) {
+    // For an agent, such a name is a directory of its host.
+    let is_path = text(&container.image).starts_with(['/', '.']);
+    found.reject(is_path, at, "image", "name an image in a registry");
+    let has_devices = !list(&container.volume_devices).is_empty();
+    found.reject(has_devices, at, "volumeDevices", "use volumeMounts");
+    for port in list(&container.ports)
+        .iter()
+        .filter(|port| port.host_port.is_some())
+    {
+        found.reject(
+            text(&port.protocol) == "SCTP",
+            at,
+            "ports.protocol SCTP",
+            "use TCP or UDP",
+        );
+        let is_bound = !["", "0.0.0.0"].contains(&text(&port.host_ip));
+        found.reject(is_bound, at, "ports.hostIP", "remove it");
+    }
+    for mount in list(&container.volume_mounts) {
+        let is_shared = !["", "None"].contains(&text(&mount.mount_propagation));
+        found.ignore(is_shared, at, "volumeMounts.mountPropagation");
+    }
+    found.ignore(
+        text(&container.image_pull_policy) == "Never",
+        at,
+        "imagePullPolicy Never",
+    );
+    found.ignore(
+        container.stdin == Some(true) && container.tty != Some(true),
+        at,
+        "stdin without tty",
+    );
+    let is_moved =
+        !["", "/dev/termination-log"].contains(&text(&container.termination_message_path));
+    found.ignore(is_moved, at, "terminationMessagePath");
+    let wants_logs = text(&container.termination_message_policy) == "FallbackToLogsOnError";
+    found.ignore(wants_logs, at, "terminationMessagePolicy");
+    let Some(security) = &container.security_context else {
+        return;
+    };
+    let at = format!("{at}.securityContext");
+    let is_local = is_local(security.seccomp_profile.as_ref());
+    found.reject(
+        is_local,
+        &at,
+        "seccompProfile Localhost",
+        "use RuntimeDefault",
+    );
+    found.ignore(
+        has_content(security.se_linux_options.as_ref()),
+        &at,
+        "seLinuxOptions",
+    );
+    found.ignore(security.app_armor_profile.is_some(), &at, "appArmorProfile");
+    found.ignore(text(&security.proc_mount) == "Unmasked", &at, "procMount");
+}
+
+fn check_resources(container: &Container, at: &str, found: &mut Findings) {
+    let Some(resources) = &container.resources else {
+        return;
+    };
+    for (kind, amounts) in [
+        ("requests", &resources.requests),
+        ("limits", &resources.limits),
+    ] {
+        for name in amounts.iter().flat_map(|all| all.keys()) {
+            let field = format!("resources.{kind}.{name}");
+            let is_known = ["cpu", "memory", GPU, "ephemeral-storage"].contains(&name.as_str());
+            found.reject(!is_known, at, &field, "use cpu, memory or nvidia.com/gpu");
+            found.ignore(name == "ephemeral-storage", at, &field);
+        }
+    }
+}
