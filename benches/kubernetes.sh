@@ -21,7 +21,7 @@ pods=http://localhost/api/v1/namespaces/$namespace/pods
 spec='{"containers": [{"name": "main", "image": "'$image'", "imagePullPolicy": "IfNotPresent", "command": ["sleep", "86400"]}]}'
 
 # From the request that creates a pod until a watch shows it running. The first ten pull the image.
-exec {running}< <(api "$pods?watch=true&resourceVersion=0&fieldSelector=status.phase=Running" | grep --line-buffered -o '^{"type":"ADDED"')
+exec {running}< <(api "$pods?watch=true&resourceVersion=0&fieldSelector=status.phase=Running" 2>/dev/null | grep --line-buffered -o '^{"type":"ADDED"')
 for n in $(seq 51); do
     start=$(now_ms)
     api --json '{"metadata": {"name": "one-'"$n"'"}, "spec": '"$spec"'}' "$pods" >/dev/null
@@ -44,4 +44,4 @@ echo "200 pods available: $(($(now_ms) - start)) ms"
 k scale --replicas "$many" deployment/many >/dev/null
 k wait --timeout=30m --for=jsonpath='{.status.availableReplicas}'="$many" deployment/many >/dev/null
 pid=$(pgrep --newest --full 'allot kubernetes serve')
-echo "the framework with $many running pods: $(awk '/^VmHWM/ { print int($2 / 1024) }' "/proc/$pid/status") MiB at most"
+awk -v pods="$many" '/^(VmHWM|RssAnon)/ { print "the framework with " pods " running pods: " $1, int($2 / 1024), "MiB" }' "/proc/$pid/status"

@@ -22,8 +22,9 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
     if !filter.contains('=') && filter.parse::<LevelFilter>().is_err() {
         return Err(wrong().into());
     }
-    let configured = filter.to_owned();
-    let filter: EnvFilter = filter.parse().map_err(|_| wrong())?;
+    // The Kubernetes client logs each failed request, which its callers report or retry.
+    let configured = format!("kube_client=off,kube_runtime=off,{filter}");
+    let filter: EnvFilter = configured.parse().map_err(|_| wrong())?;
     let builder = tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal() && output::colours_wanted())

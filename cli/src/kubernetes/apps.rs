@@ -118,7 +118,9 @@ impl Apps {
             .list()
             .await?
             .into_iter()
-            .find(|app| !is_settled(app))
+            .filter(|app| !is_settled(app))
+            // A failing app holds up the deployment of the others.
+            .min_by_key(|app| app["tasksRunning"] == app["instances"])
             .map(|app| {
                 let id = app["id"].as_str().unwrap_or_default();
                 match app["lastTaskFailure"]["message"]

@@ -276,6 +276,11 @@ impl Core {
         if let Some(Run::Launched(agent)) = self.pods.get(uid).map(|it| it.run.clone()) {
             self.kill_pod(uid, &agent);
         }
+        for work in [Work::Pod(uid.clone()), Work::Files(uid.clone())] {
+            if let Some(at) = self.scheduled.remove(&work) {
+                self.timers.remove(&(at, work));
+            }
+        }
         if let Some(state) = self.pods.remove(uid) {
             self.on_budget_use(state.namespace().to_owned());
             state

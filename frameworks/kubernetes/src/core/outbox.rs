@@ -68,8 +68,13 @@ impl Outbox {
         let room = IN_FLIGHT_MAX - self.in_flight.len();
         let free = self
             .waiting
-            .extract_if(.., |slot, _| !self.in_flight.contains_key(slot));
-        let taken: Vec<_> = free.take(room).collect();
+            .keys()
+            .filter(|slot| !self.in_flight.contains_key(slot));
+        let slots: Vec<Slot> = free.take(room).cloned().collect();
+        let taken = slots
+            .iter()
+            .filter_map(|slot| self.waiting.remove_entry(slot));
+        let taken: Vec<_> = taken.collect();
         self.in_flight.extend(taken.iter().cloned());
         taken
     }

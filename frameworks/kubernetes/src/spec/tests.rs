@@ -15,7 +15,12 @@ fn tasks(pod: &Pod, objects: &Objects) -> Result<Vec<Task>, String> {
         address: [10, 0, 0, 1].into(),
         capacity: "cpus:4;mem:1024".parse().unwrap(),
     };
-    let placed = group::Placed { pod, node: &node, objects, tokens: &BTreeMap::new() };
+    let placed = group::Placed {
+        pod,
+        node: &node,
+        objects,
+        tokens: &BTreeMap::new(),
+    };
     let group = group::build(&placed, &TaskPolicy::default())?;
     match group.launch(resources::of_pod(pod), None, &mut Extras::default()) {
         Operation::LaunchGroup { tasks, .. } => Ok(tasks),
@@ -25,9 +30,7 @@ fn tasks(pod: &Pod, objects: &Objects) -> Result<Vec<Task>, String> {
 
 #[test]
 fn a_pod_needs_its_largest_init_container_or_all_others() {
-    let container = |name: &str, cpu: &str, memory: &str| {
-        json!({ "name": name, "resources": { "requests": { "cpu": cpu, "memory": memory } } })
-    };
+    let container = |name: &str, cpu: &str, memory: &str| json!({ "name": name, "resources": { "requests": { "cpu": cpu, "memory": memory } } });
     let pod = pod(&json!({
         "initContainers": [container("i", "2", "1e6")],
         "containers": [container("a", "700m", "1Gi"), container("b", "0.1", "128M"), { "name": "c" }],
@@ -60,16 +63,29 @@ fn a_container_gets_its_command_and_referenced_variables() {
     }]}));
     let mut objects = Objects::default();
     let data = Data::from([("password".to_owned(), "a b".into())]);
-    objects.secrets.insert(("other".to_owned(), "db".to_owned()), data.clone());
-    assert!(tasks(&pod, &objects).unwrap_err().contains("Secret \"db\" not found"));
-    objects.secrets.insert(("eng".to_owned(), "db".to_owned()), data);
+    objects
+        .secrets
+        .insert(("other".to_owned(), "db".to_owned()), data.clone());
+    assert!(
+        tasks(&pod, &objects)
+            .unwrap_err()
+            .contains("Secret \"db\" not found")
+    );
+    objects
+        .secrets
+        .insert(("eng".to_owned(), "db".to_owned()), data);
     let task = tasks(&pod, &objects).unwrap().remove(0);
     assert_eq!(group::uid_of(&task.id), "u-1");
     assert!(!task.env.contains_key("GONE"));
     let Command::InContainer { command, .. } = task.command else {
         panic!("no container");
     };
-    assert_eq!(*command, Command::OfImage { arguments: vec!["a b".to_owned(), "4".to_owned()] });
+    assert_eq!(
+        *command,
+        Command::OfImage {
+            arguments: vec!["a b".to_owned(), "4".to_owned()]
+        }
+    );
 }
 
 #[test]
@@ -79,7 +95,8 @@ fn a_pod_cannot_leave_its_volume_or_configure_the_agent() {
         tasks(&pod(&spec), &Objects::default()).unwrap_err()
     };
     let mount = json!({ "name": "v", "mountPath": "/v", "subPathExpr": "$(UP)/etc" });
-    let escaping = json!({ "name": "a", "env": [{ "name": "UP", "value": ".." }], "volumeMounts": [mount] });
+    let escaping =
+        json!({ "name": "a", "env": [{ "name": "UP", "value": ".." }], "volumeMounts": [mount] });
     assert!(error(escaping).contains("leaves the volume v"));
     let reserved = json!({ "name": "a", "env": [{ "name": "DVDI_VOLUME_NAME", "value": "x" }] });
     assert!(error(reserved).contains("DVDI_VOLUME_NAME is reserved"));
@@ -96,12 +113,23 @@ fn unsupported_fields_are_named() {
             "livenessProbe": { "tcpSocket": { "port": 80, "host": "10.0.0.9" } },
         }],
     })));
-    let fields = |all: &[String]| all.iter().map(|it| it.split(' ').next().unwrap().to_owned()).collect::<Vec<_>>();
+    let fields = |all: &[String]| {
+        all.iter()
+            .map(|it| it.split(' ').next().unwrap().to_owned())
+            .collect::<Vec<_>>()
+    };
     assert_eq!(
         fields(&found.errors),
-        ["spec.volumes[data].nfs", "spec.containers[a].image", "spec.containers[a].livenessProbe:"]
+        [
+            "spec.volumes[data].nfs",
+            "spec.containers[a].image",
+            "spec.containers[a].livenessProbe:"
+        ]
     );
-    assert_eq!(fields(&found.warnings), ["spec.containers[a].resources.limits.ephemeral-storage"]);
+    assert_eq!(
+        fields(&found.warnings),
+        ["spec.containers[a].resources.limits.ephemeral-storage"]
+    );
 }
 
 #[test]
@@ -111,8 +139,14 @@ fn a_successful_container_does_not_hide_a_failed_one() {
         serde_json::from_value::<k8s_openapi::api::core::v1::ContainerStatus>(status).unwrap()
     };
     let (good, bad) = (ended(0), ended(1));
-    assert_eq!(status::phase(&[(Stage::Main, &bad), (Stage::Main, &good)]), "Failed");
-    assert_eq!(status::phase(&[(Stage::Sidecar, &bad), (Stage::Main, &good)]), "Succeeded");
+    assert_eq!(
+        status::phase(&[(Stage::Main, &bad), (Stage::Main, &good)]),
+        "Failed"
+    );
+    assert_eq!(
+        status::phase(&[(Stage::Sidecar, &bad), (Stage::Main, &good)]),
+        "Succeeded"
+    );
 }
 
 #[test]
