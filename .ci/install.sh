@@ -15,6 +15,17 @@ if [ ! -x "${ALLOT_TEST_TRAEFIK:-$traefik/bin/traefik}" ]; then
     fi
 fi
 
+# Debian has no Kubernetes server and no helm.
+kubernetes=$cache/kubernetes
+if [ ! -x "${ALLOT_TEST_KUBERNETES:-$kubernetes/bin}/kube-apiserver" ]; then
+    if command -v micromamba >/dev/null; then
+        micromamba create --quiet --yes --prefix "$kubernetes" --channel conda-forge \
+            kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16 >/dev/null
+    else
+        echo "the Kubernetes test will fail; install micromamba, or set ALLOT_TEST_KUBERNETES to a directory with etcd, the Kubernetes servers, kubectl and helm" >&2
+    fi
+fi
+
 # python3-venv: the htcondor wheel, which reads our event logs and expands submit files.
 # python3-http-parser: pymesos, which therefore runs on the system's Python.
 # util-linux: setpriv, to run the plain-process tests without root.

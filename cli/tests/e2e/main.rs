@@ -28,6 +28,7 @@ mod holes;
 mod htcondor;
 mod images;
 mod jobs;
+mod kubernetes;
 mod local;
 mod masters;
 mod membership;

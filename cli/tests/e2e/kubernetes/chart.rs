@@ -1,0 +1,62 @@
+//! PostgreSQL from a helm chart, with its data in a claim.
+
+use anyhow::ensure;
+
+use super::site::Site;
+
+/// Lists the data directories on all hosts.
+const FIND_DATA: &str = "find one two three -path '*/pgdata/PG_VERSION' 2> /dev/null || true";
+
+/// Connects through the pod's name in its headless Service.
+fn query(sql: &str) -> String {
+    format!("kubectl exec db-0 -- psql -h db-0.db -d shop -qAt -c \"{sql}\"")
+}
+
+/// Waits until the database has its row, and this value of the setting that the chart passes.
+pub(super) fn await_data(site: &Site, work_mem: &str) -> anyhow::Result<()> {
+    let select = query("SELECT item, current_setting('work_mem') FROM orders");
+    site.member().awaits(&select, &format!("teapot|{work_mem}"))
+}
+
+pub(super) fn install(site: &Site) -> anyhow::Result<()> {
+    let member = site.member();
+    member.ok("helm install db ./chart --wait --timeout 60s")?;
+    member.prints(
+        "kubectl get pvc data-db-0 -o jsonpath={.status.phase}",
+        "Bound",
+    )?;
+    member.until(&query("SELECT 1"))?;
+    member.ok(&query("CREATE TABLE orders AS SELECT 'teapot' AS item"))?;
+    await_data(site, "2MB")
+}
+
+pub(super) fn upgrade_and_roll_back(site: &Site) -> anyhow::Result<()> {
+    let member = site.member();
+    member.ok("helm upgrade db ./chart --set workMem=3MB --wait --timeout 60s")?;
+    await_data(site, "3MB")?;
+    member.ok("helm rollback db 1 --wait --timeout 60s")?;
+    await_data(site, "2MB")
+}
+
+pub(super) fn uninstall(site: &Site) -> anyhow::Result<()> {
+    let (admin, member) = (site.admin(), site.member());
+    member.ok("helm uninstall db --wait --timeout 60s")?;
+    member.awaits("kubectl get pods -l app=db -o name", "")?;
+    ensure!(
+        !admin.ok(FIND_DATA)?.is_empty(),
+        "the data must stay as long as its claim"
+    );
+    admin.exits(
+        "allot kubernetes down --delete-data",
+        2,
+        "volumes of claims",
+    )?;
+
+    member.ok("kubectl delete pvc data-db-0 --timeout=60s")?;
+    admin.awaits("kubectl get pv -o name", "")?;
+    admin.awaits(FIND_DATA, "")?;
+    admin.prints(
+        "allot kubernetes down --delete-data",
+        "Kubernetes is deleted",
+    )
+}

@@ -1,0 +1,1 @@
+workMem: 2MB

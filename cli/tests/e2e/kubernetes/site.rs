@@ -1,0 +1,185 @@
+//! The cluster, and the shells of its users.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use allotment_benches::hosts::{Cluster, Host, TOOLS};
+use anyhow::{Context as _, ensure};
+
+use crate::common::require_root;
+
+const PROGRAMS: [&str; 6] = [
+    "etcd",
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kube-scheduler",
+    "kubectl",
+    "helm",
+];
+
+pub(super) struct Site {
+    pub(super) cluster: Cluster,
+}
+
+/// Runs scripts on the host `outside` as one Unix user, with a kubeconfig in that user's home.
+pub(super) struct Shell<'a> {
+    host: &'a Host,
+    user: &'static str,
+}
+
+impl Site {
+    /// Starts everything but Kubernetes.
+    pub(super) fn start() -> anyhow::Result<Self> {
+        require_root();
+        let programs = programs()?;
+        let allot = Path::new(env!("CARGO_BIN_EXE_allot"));
+        let images = ["nginx:1.27", "nginx:1.28", "postgres:16", TOOLS];
+        let cluster = Cluster::start(allot, &images, 3)?;
+        // Other accounts may be unable to reach the cache and the sources.
+        for name in PROGRAMS {
+            let from = programs.join(name).canonicalize()?;
+            let to = cluster.path("bin").join(name);
+            fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
+        }
+        let files = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/kubernetes/files");
+        let outside = &cluster.outside;
+        outside.ok(&format!("cp -R '{files}'/* .; chmod -R a+rX *.yaml chart"))?;
+        outside.ok("mkdir home-root; allot token add program batch > batch.token")?;
+        let batch = "allot batch --ip 0.0.0.0 --advertise http://outside:9618 --join batch.token";
+        outside.start_unit("allot-batch", batch)?;
+        let site = Self { cluster };
+        for (team, shell) in [("alpha", site.member()), ("beta", site.other())] {
+            let user = shell.user;
+            let add = format!("install -d -o {user} home-{user}; allot team add {team} {user}");
+            let printed = shell.host.ok(&add)?;
+            let (_, token) = printed.trim().split_once(' ').context("no token")?;
+            shell.ok(&format!("allot login {token}"))?;
+        }
+        Ok(site)
+    }
+
+    pub(super) fn start_kubernetes(&self) -> anyhow::Result<()> {
+        self.up()?;
+        let nodes = "kubectl get nodes --no-headers | grep -w Ready | cut -d ' ' -f 1";
+        self.admin().awaits(nodes, "one\nthree\ntwo")?;
+        for (team, shell) in [("alpha", self.member()), ("beta", self.other())] {
+            let printed = shell.ok("allot kubernetes config --kubeconfig $KUBECONFIG")?;
+            ensure!(printed.contains(&format!("namespace {team}")), "{printed}");
+        }
+        let account = "kubectl get serviceaccount/default configmap/kube-root-ca.crt";
+        self.member().until(account).map(drop)
+    }
+
+    pub(super) fn up(&self) -> anyhow::Result<()> {
+        let up = "allot kubernetes up --node one --binaries $PWD/bin --allot $PWD/bin/allot \
+                  --kubeconfig $KUBECONFIG --timeout 80s";
+        self.admin().ok(up).map(drop)
+    }
+
+    pub(super) const fn admin(&self) -> Shell<'_> {
+        self.shell("root")
+    }
+
+    /// A member of the team `alpha`, which owns all pods.
+    pub(super) const fn member(&self) -> Shell<'_> {
+        self.shell("daemon")
+    }
+
+    /// A member of the team `beta`, which owns the batch jobs.
+    pub(super) const fn other(&self) -> Shell<'_> {
+        self.shell("nobody")
+    }
+
+    const fn shell(&self, user: &'static str) -> Shell<'_> {
+        let host = &self.cluster.outside;
+        Shell { host, user }
+    }
+
+    /// The pods, the events and the control plane's logs.
+    pub(super) fn state(&self) -> String {
+        let script = "exec 2>&1
+            kubectl get pods,pvc,events -A -o wide --request-timeout=5s || true
+            for app in etcd kube-apiserver kube-controller-manager kube-scheduler framework; do
+                echo \"--- /kubernetes/$app\"
+                timeout 5 allot app logs /kubernetes/$app --stderr | tail -n 30
+            done";
+        let printed = self.admin().ok(script);
+        printed.unwrap_or_else(|error| format!("{error:#}"))
+    }
+}
+
+impl Shell<'_> {
+    fn wrap(&self, script: &str) -> String {
+        let (user, script) = (self.user, script.replace('\'', r"'\''"));
+        let own_login = if user == "root" {
+            ""
+        } else {
+            "-u ALLOT_CREDENTIALS"
+        };
+        format!(
+            "setpriv --reuid {user} --regid $(id -g {user}) --clear-groups env {own_login} \
+             HOME=$PWD/home-{user} KUBECONFIG=$PWD/home-{user}/kubeconfig \
+             ALLOT_MASTER=one:5050,two:5050,three:5050 sh -ec '\n{script}'"
+        )
+    }
+
+    /// The trimmed output of a script that must succeed.
+    pub(super) fn ok(&self, script: &str) -> anyhow::Result<String> {
+        Ok(self.host.ok(&self.wrap(script))?.trim().to_owned())
+    }
+
+    /// Repeats a script until it succeeds.
+    pub(super) fn until(&self, script: &str) -> anyhow::Result<String> {
+        allotment_benches::hosts::until(|| self.ok(script))
+    }
+
+    /// The script must succeed and print exactly this.
+    pub(super) fn prints(&self, script: &str, expected: &str) -> anyhow::Result<()> {
+        let printed = self.ok(script)?;
+        ensure!(
+            printed == expected,
+            "`{script}` printed {printed:?}, not {expected:?}"
+        );
+        Ok(())
+    }
+
+    /// Repeats a script until it prints exactly this.
+    pub(super) fn awaits(&self, script: &str, expected: &str) -> anyhow::Result<()> {
+        allotment_benches::hosts::until(|| self.prints(script, expected))
+    }
+
+    /// The script must exit with `code`, and its error output must contain `message`.
+    pub(super) fn exits(&self, script: &str, code: i32, message: &str) -> anyhow::Result<()> {
+        let printed = self.host.run(&self.wrap(script))?;
+        ensure!(
+            printed.code == code && printed.stderr.contains(message),
+            "`{script}` should exit with {code} and {message:?}: {printed:?}"
+        );
+        Ok(())
+    }
+
+    /// Waits until a Deployment, DaemonSet or StatefulSet is up to date and ready.
+    pub(super) fn rolls_out(&self, object: &str) -> anyhow::Result<()> {
+        self.ok(&format!("kubectl rollout status {object} --timeout=60s"))
+            .map(drop)
+    }
+}
+
+/// `ALLOT_TEST_KUBERNETES`, or the directory that `.ci/install.sh` fills.
+fn programs() -> anyhow::Result<PathBuf> {
+    let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
+    let home = variable("HOME").unwrap_or_else(|| "/var/tmp".into());
+    let cache = variable("XDG_CACHE_HOME").unwrap_or_else(|| home.join(".cache"));
+    let installed = cache.join("allotment/kubernetes/bin");
+    let directory = variable("ALLOT_TEST_KUBERNETES").unwrap_or(installed);
+    for name in PROGRAMS {
+        ensure!(
+            directory.join(name).is_file(),
+            "{} has no {name}; install micromamba and run .ci/install.sh, or set \
+             ALLOT_TEST_KUBERNETES to a directory with {}",
+            directory.display(),
+            PROGRAMS.join(", ")
+        );
+    }
+    Ok(directory)
+}
