@@ -199,19 +199,17 @@ async fn choose_agent(
         }
         return Ok(kept.clone());
     }
-    let lasts = |agent: &AgentView| {
-        !agent
-            .attributes
-            .iter()
-            .any(|it| it.starts_with(allotment_proto::pools::EPHEMERAL))
+    let is_suited = |agent: &AgentView| {
+        let has = |text: &str| agent.attributes.iter().any(|it| it.contains(text));
+        has(plane::ROOT_ISOLATOR) && !has(allotment_proto::pools::EPHEMERAL)
     };
     let usable = agents
         .into_iter()
-        .filter(|it| it.state == "registered" && is_named(it) && lasts(it));
+        .filter(|it| it.state == "registered" && is_named(it) && is_suited(it));
     let own = hostname();
     usable.min_by_key(|agent| agent.hostname != own).ok_or_else(|| {
         let which = named.map_or_else(String::new, |name| format!(" named {name}"));
-        usage(format!("there is no registered, permanent node{which} for the control plane; see `allot node list`"))
+        usage(format!("the control plane needs a registered agent{which} that runs as root and is not ephemeral; see `allot node list`"))
     })
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::proto::pools::is_model;
-use allotment_framework_sdk::{AgentId, Offer, Timestamp, groups};
+use allotment_framework_sdk::{AgentId, Offer, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 
@@ -102,7 +102,7 @@ impl Core {
         }
         let agents = Arc::clone(&self.plan.agents);
         let real = agents.values().filter(|it| !is_model(it.agent.as_str()));
-        for agent in real.filter(|agent| groups::are_supported(agent)) {
+        for agent in real.filter(|agent| node::is_capable(agent)) {
             if let Some(address) = self.address_of(agent) {
                 self.sync_node(agent, address);
             }

@@ -33,10 +33,15 @@ fn offer(id: &str, resources: &str) -> Offer {
         agent_url: "http://10.0.0.1:5051".to_owned(),
         role: "eng".parse().unwrap(),
         resources: resources.parse().unwrap(),
-        attributes: vec![Attribute {
-            name: "allot.features".to_owned(),
-            value: AttributeValue::Text("groups".to_owned()),
-        }],
+        attributes: [
+            ("allot.features", "groups"),
+            ("isolation", "filesystem/linux"),
+        ]
+        .map(|(name, text)| Attribute {
+            name: name.to_owned(),
+            value: AttributeValue::Text(text.to_owned()),
+        })
+        .into(),
         domain: None,
         unavailability: None,
     }

@@ -18,6 +18,8 @@ pub use self::keys::Keys;
 
 /// The Kubernetes version of the default images, and of the tests.
 pub const VERSION: &str = "v1.34.3";
+/// An isolator that only agents with root have. Nodes and the control plane need it.
+pub const ROOT_ISOLATOR: &str = "filesystem/linux";
 /// How many consecutive ports the control plane uses.
 pub const N_PORTS: u16 = 5;
 

@@ -21,6 +21,15 @@ pub(crate) struct NodeFacts {
     pub(crate) capacity: Resources,
 }
 
+/// Whether an agent can run pods. Without root, its containers would lack Services and DNS.
+pub(crate) fn is_capable(agent: &Offer) -> bool {
+    let is_root = agent.attributes.iter().any(|it| {
+        it.name == "isolation"
+            && matches!(&it.value, AttributeValue::Text(all) if all.contains(crate::plane::ROOT_ISOLATOR))
+    });
+    is_root && allotment_framework_sdk::groups::are_supported(agent)
+}
+
 fn is_label_text(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric();
     text.len() <= 63
