@@ -10,7 +10,10 @@ pub(crate) const COMPONENTS: &str = "Components";
 /// Each heading with its commands. A command that is missing here appears under clap's own
 /// heading, `Commands:`, which fails the test `every_command_is_listed_in_one_group`.
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("Workloads", &["run", "app", "job", "kubernetes", "task", "why"]),
+    (
+        "Workloads",
+        &["run", "app", "job", "kubernetes", "task", "why"],
+    ),
     (
         "Cluster",
         &[
