@@ -5,6 +5,7 @@
 //!
 //! - `io`: inputs and effects. `objects`: changes from the watches. `outbox`: writes.
 //! - `pod`: what is known of a pod. `admit`: up to its launch. `life`: from there on.
+//!   `report`: its status.
 //! - `queue`: waiting pods as demand. `extender`: the scheduler's calls. `offers`: held offers.
 //! - `nodes`, `services`, `claims`, `files`, `budgets`: one kind of object each. `why`: explanations.
 
@@ -21,6 +22,7 @@ mod offers;
 mod outbox;
 mod pod;
 mod queue;
+mod report;
 mod services;
 #[cfg(test)]
 mod tests;

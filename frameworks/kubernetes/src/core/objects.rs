@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::pod::{PodState, Run, Uid};
 use super::{Change, Core, Verb, Watched, Work, Write};
-use crate::spec::{Key, Source, access, annotation, in_namespace, spec_of, text, volumes};
+use crate::spec::{Key, Source, access, annotation, in_namespace, spec_of, support, text, volumes};
 
 /// Inserts or removes an entry, and returns the previous value.
 pub(super) fn store<K: Ord, V>(all: &mut BTreeMap<K, V>, key: K, value: Option<V>) -> Option<V> {
@@ -113,8 +113,16 @@ impl Core {
             if old.labels != new.labels || old.annotations != new.annotations {
                 self.due.insert(Work::Files(uid.clone()));
             }
+            let changed = support::changed_field(&state.pod, &pod);
+            let changed = changed.filter(|_| matches!(state.run, Run::Launched(_)));
             state.pod = pod;
             state.node = node.or_else(|| state.node.take());
+            if let Some(field) = changed {
+                let message = format!(
+                    "changing the {field} of a launched pod is not supported; replace the pod"
+                );
+                self.warn_pod(&uid, "Unsupported", &message);
+            }
         } else {
             let mut state = PodState::new(pod);
             state.node = node;

@@ -67,6 +67,16 @@ pub(crate) fn check(pod: &Pod) -> Findings {
     found
 }
 
+/// A field that differs between two versions of a pod, and that its tasks keep as it was.
+pub(crate) fn changed_field(old: &Pod, new: &Pod) -> Option<&'static str> {
+    containers(old)
+        .zip(containers(new))
+        .find_map(|((_, old), (_, new))| {
+            let image = (old.image != new.image).then_some("image");
+            image.or_else(|| (old.resources != new.resources).then_some("resources"))
+        })
+}
+
 fn is_local(profile: Option<&SeccompProfile>) -> bool {
     profile.is_some_and(|profile| profile.type_ == "Localhost")
 }
@@ -102,6 +112,15 @@ fn check_pod(spec: &PodSpec, found: &mut Findings) {
     );
     found.ignore(spec.host_users == Some(false), at, "hostUsers");
     found.ignore(text(&spec.dns_policy) == "Default", at, "dnsPolicy Default");
+    let has_servers = spec
+        .dns_config
+        .as_ref()
+        .is_some_and(|it| !list(&it.nameservers).is_empty());
+    found.ignore(
+        has_servers && text(&spec.dns_policy).starts_with("ClusterFirst"),
+        at,
+        "dnsConfig.nameservers with ClusterFirst",
+    );
     let Some(security) = &spec.security_context else {
         return;
     };

@@ -1,0 +1,137 @@
+//! Writes pods' statuses, and then acknowledges their updates and finishes their deletion.
+
+use std::time::Duration;
+
+use allotment_framework_sdk::Timestamp;
+use serde_json::{Value, json};
+
+use super::outbox::Slot;
+use super::pod::{PodState, Run, Uid};
+use super::{Core, Verb, Work, Write};
+use crate::spec::{Stage, fingerprint, status};
+
+/// How long the status of a starting pod is not written. Most pods run before that.
+const QUIET_START: Duration = Duration::from_millis(700);
+const RETRY_WRITE: Duration = Duration::from_secs(1);
+
+impl Core {
+    /// Writes a bound pod's status. Once that is stored, acknowledges and finishes a deletion.
+    pub(super) fn sync_status(&mut self, uid: &Uid) {
+        let Some(state) = self.pods.get_mut(uid).filter(|it| it.node.is_some()) else {
+            return;
+        };
+        let quiet_until = state
+            .started
+            .map(|at| at + QUIET_START)
+            .filter(|at| self.now < *at);
+        if let Some(until) = quiet_until.filter(|_| status::phase(&state.statuses()) == "Pending") {
+            return self.schedule(until, Work::Pod(uid.clone()));
+        }
+        let agent = state
+            .node
+            .as_deref()
+            .and_then(|node| self.nodes.agent(node));
+        let host = agent
+            .and_then(|agent| self.nodes.facts(agent))
+            .map(|facts| facts.address);
+        let slot = Slot::Status(uid.clone());
+        if !state.is_finished() {
+            let patch =
+                json!({ "metadata": { "uid": uid }, "status": status_of(state, host, self.now) });
+            let write = Write::new(Verb::Patch, state.path() + "/status", &patch);
+            if state.written.replace(fingerprint(&write.body)) != state.written {
+                self.outbox.put(slot.clone(), write);
+            }
+        }
+        if !self.outbox.is_idle(&slot) {
+            return;
+        }
+        // A ReplicaSet replaces a failed pod, but never deletes it.
+        let is_replaced = state.disruption.is_some()
+            && state.controller().is_some_and(|it| it.kind == "ReplicaSet");
+        let is_final = state.pod.metadata.deletion_grace_period_seconds == Some(0);
+        if state.run == Run::Ended
+            && (state.is_deleted() || is_replaced)
+            && !is_final
+            && !std::mem::replace(&mut state.is_deletion_sent, true)
+        {
+            let options = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": uid } });
+            self.outbox.put(
+                Slot::Delete(uid.clone()),
+                Write::new(Verb::Delete, state.path(), &options),
+            );
+        }
+        // Until a container has run, the pod may be launched again, and `relaunch_later` does this.
+        if state.has_run() || state.run == Run::Ended {
+            for call in std::mem::take(&mut state.unacknowledged).into_values() {
+                self.call(call);
+            }
+        }
+    }
+
+    pub(super) fn on_pod_write_lost(&mut self, uid: &Uid) {
+        if let Some(state) = self.pods.get_mut(uid) {
+            (state.written, state.is_deletion_sent) = (None, false);
+            self.schedule(self.now + RETRY_WRITE, Work::Pod(uid.clone()));
+        }
+    }
+}
+
+fn status_of(state: &mut PodState, host: Option<std::net::IpAddr>, now: Timestamp) -> Value {
+    if matches!(state.run, Run::Unlaunched(_)) {
+        for (container, (_, given)) in state
+            .containers
+            .iter_mut()
+            .zip(crate::spec::containers(&state.pod))
+        {
+            container.status.state = match state.obstacle.clone() {
+                Some(obstacle) => status::waiting("CreateContainerConfigError", Some(obstacle)),
+                None => status::initial(&state.pod, given).state,
+            };
+        }
+    }
+    let all = state.statuses();
+    let facts = (
+        state.address.is_some() && state.run != Run::Ended,
+        state.unreachable_since.is_none(),
+    );
+    let mut conditions = status::conditions(&state.pod, &all, facts, &state.conditions, now);
+    let disruption = state
+        .disruption
+        .as_ref()
+        .filter(|_| state.run == Run::Ended);
+    if let Some(evicted) = disruption.filter(|it| it.reason == "Evicted") {
+        let cause = ("TerminationByKubelet", evicted.message.as_str());
+        conditions.push(status::condition(
+            ("DisruptionTarget", true),
+            cause,
+            &state.conditions,
+            now,
+        ));
+    }
+    let phase = match (disruption, status::phase(&all)) {
+        (Some(_), _) => "Failed",
+        (None, "Succeeded" | "Failed") if state.run != Run::Ended => "Running",
+        (None, phase) => phase,
+    };
+    let (main, early): (Vec<_>, Vec<_>) = all.iter().partition(|(stage, _)| *stage == Stage::Main);
+    let statuses =
+        |part: Vec<&(Stage, _)>| json!(part.into_iter().map(|(_, it)| it).collect::<Vec<_>>());
+    let mut status = json!({
+        "phase": phase,
+        "conditions": conditions,
+        "containerStatuses": statuses(main),
+        "initContainerStatuses": statuses(early),
+        "startTime": state.started.map(Timestamp::utc),
+        "reason": disruption.map(|it| it.reason),
+        "message": disruption.map(|it| &it.message),
+    });
+    for (field, address) in [("hostIP", host), ("podIP", state.address)] {
+        if let Some(address) = address {
+            status[field] = json!(address);
+            status[format!("{field}s")] = json!([{ "$patch": "replace" }, { "ip": address }]);
+        }
+    }
+    state.conditions = conditions;
+    status
+}
