@@ -200,8 +200,12 @@ async fn choose_agent(
         return Ok(kept.clone());
     }
     let is_suited = |agent: &AgentView| {
-        let has = |text: &str| agent.attributes.iter().any(|it| it.contains(text));
-        has(plane::ROOT_ISOLATOR) && !has(allotment_proto::pools::EPHEMERAL)
+        let value = |name: &str| {
+            let mut attributes = agent.attributes.iter();
+            attributes.find_map(|it| it.strip_prefix(name)?.strip_prefix(':'))
+        };
+        value("isolation").is_some_and(plane::has_root)
+            && value(allotment_proto::pools::EPHEMERAL).is_none()
     };
     let usable = agents
         .into_iter()

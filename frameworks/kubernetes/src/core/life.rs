@@ -364,4 +364,3 @@ fn record(state: &mut PodState, update: &Update, progress: Option<&Progress>, no
         });
     }
 }
-

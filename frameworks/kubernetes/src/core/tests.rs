@@ -35,7 +35,7 @@ fn offer(id: &str, resources: &str) -> Offer {
         resources: resources.parse().unwrap(),
         attributes: [
             ("allot.features", "groups"),
-            ("isolation", "filesystem/linux"),
+            ("isolation", "cgroups,namespaces"),
         ]
         .map(|(name, text)| Attribute {
             name: name.to_owned(),

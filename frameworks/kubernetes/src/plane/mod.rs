@@ -18,10 +18,16 @@ pub use self::keys::Keys;
 
 /// The Kubernetes version of the default images, and of the tests.
 pub const VERSION: &str = "v1.34.3";
-/// An isolator that only agents with root have. Nodes and the control plane need it.
-pub const ROOT_ISOLATOR: &str = "filesystem/linux";
 /// How many consecutive ports the control plane uses.
 pub const N_PORTS: u16 = 5;
+
+/// Whether an agent's attribute `isolation` shows that it runs as root. Nodes and the control plane
+/// need the isolator `filesystem/linux`, which is part of the group `namespaces`.
+pub fn has_root(isolation: &str) -> bool {
+    isolation
+        .split(',')
+        .any(|name| ["namespaces", "filesystem/linux"].contains(&name))
+}
 
 /// Where the programs come from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -25,7 +25,7 @@ pub(crate) struct NodeFacts {
 pub(crate) fn is_capable(agent: &Offer) -> bool {
     let is_root = agent.attributes.iter().any(|it| {
         it.name == "isolation"
-            && matches!(&it.value, AttributeValue::Text(all) if all.contains(crate::plane::ROOT_ISOLATOR))
+            && matches!(&it.value, AttributeValue::Text(all) if crate::plane::has_root(all))
     });
     is_root && allotment_framework_sdk::groups::are_supported(agent)
 }
