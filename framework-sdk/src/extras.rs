@@ -109,11 +109,6 @@ impl Extras {
         self.declaration.as_deref()
     }
 
-    /// The demand that [`crate::demand::Demands::state`] has put here.
-    pub fn statement(&self) -> Option<&allot::DemandStatement> {
-        self.statement.as_deref()
-    }
-
     pub(crate) fn stating(statement: allot::DemandStatement) -> Self {
         Self {
             statement: Some(Box::new(statement)),

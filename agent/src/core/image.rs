@@ -60,7 +60,7 @@ pub struct Image {
     pub tmpfs: Vec<Tmpfs>,
     /// Supplementary groups, by names of the image or by numbers.
     pub groups: Vec<String>,
-    /// In a user namespace its root is the host user, whoever its main user is. The tasks of a
+    /// In a user namespace root maps to the host user, instead of the main user. The tasks of a
     /// group then see the same owners in their shared volumes.
     pub maps_root: bool,
     /// The one of `groups` that owns the shared volumes.

@@ -3,7 +3,7 @@
 use allotment_kubernetes::NAME;
 use allotment_proto::allot::secrets_client::SecretsClient;
 use allotment_proto::allot::{
-    ListAgentsRequest, ListFrameworksRequest, RemoveFrameworkRequest, SecretPath, SetQuotaRequest,
+    ListFrameworksRequest, RemoveFrameworkRequest, SecretPath, SetQuotaRequest,
 };
 
 use super::apps::{self, Apps};
@@ -72,15 +72,7 @@ pub(super) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<()> {
 
 /// Without their objects, nothing would ever free the claims' volumes.
 async fn check_no_volumes(ctx: &Context) -> anyhow::Result<()> {
-    let listed = ctx
-        .operator()
-        .await?
-        .list_agents(ListAgentsRequest {})
-        .await;
-    let agents = listed
-        .map_err(|status| ctx.refused(&status))?
-        .into_inner()
-        .agents;
+    let agents = crate::node::agents(ctx).await?;
     let disks = agents.iter().flat_map(|agent| &agent.total.scalars);
     match disks.filter(|disk| disk.lot().contains("pvc-")).count() {
         0 => Ok(()),

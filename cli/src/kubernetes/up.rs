@@ -8,9 +8,7 @@ use allotment_kubernetes::plane::{
     self, GUARANTEE, Installation, Keys, N_PORTS, PROGRAMS, Plane, Programs,
 };
 use allotment_proto::allot::change_access_request::Change;
-use allotment_proto::allot::{
-    AgentView, ListAgentsRequest, MakeToken, ScalarView, SetQuotaRequest,
-};
+use allotment_proto::allot::{AgentView, MakeToken, ScalarView, SetQuotaRequest};
 use allotment_security::Credentials;
 use ipnet::Ipv4Net;
 
@@ -176,15 +174,7 @@ async fn choose_agent(
     named: Option<&str>,
     before: Option<&Plane>,
 ) -> anyhow::Result<AgentView> {
-    let listed = ctx
-        .operator()
-        .await?
-        .list_agents(ListAgentsRequest {})
-        .await;
-    let agents = listed
-        .map_err(|status| ctx.refused(&status))?
-        .into_inner()
-        .agents;
+    let agents = crate::node::agents(ctx).await?;
     let is_named =
         |agent: &AgentView| named.is_none_or(|name| name == agent.id || name == agent.hostname);
     if let Some(kept) = agents

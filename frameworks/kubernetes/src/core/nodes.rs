@@ -72,7 +72,7 @@ impl Nodes {
 }
 
 impl Core {
-    /// Learns the names from before a restart, and restores a Node that somebody deleted.
+    /// Learns the names from before a restart, and recreates a deleted Node.
     pub(super) fn on_node(&mut self, name: String, meta: Option<&ObjectMeta>) {
         let nodes = &mut self.nodes;
         match meta {
