@@ -44,7 +44,7 @@ pub use self::framework::{Framework, Input, InputOf, RequestId, Start, StepOf};
 pub use self::handle::Handle;
 pub use self::metrics::{Metric, Metrics};
 pub use self::process::{Leader, Location, Process, Status};
-pub use self::routes::{Access, Audit, Routes, Scope};
+pub use self::routes::{Access, Audit, Routes, Scope, Target};
 pub use self::running::{Running, serve};
 pub use self::service::{Service, Term};
 pub use self::storage::{Entries, KeyValue, Opening, Replicated, Storage, StorageError};

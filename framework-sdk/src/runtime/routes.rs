@@ -75,9 +75,9 @@ struct Rule<S: Service> {
     audit: Option<Audit>,
 }
 
-/// A request's URI before its path was trimmed.
-#[derive(Clone)]
-struct Target(Uri);
+/// A request's URI before its path was trimmed. Every request has it as an extension.
+#[derive(Debug, Clone)]
+pub struct Target(pub Uri);
 
 impl<S: Service> Routes<S> {
     pub(super) fn new(process: Arc<Process<S>>) -> Self {

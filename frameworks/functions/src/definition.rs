@@ -1,0 +1,278 @@
+//! What users define, and what they see of it: the bodies of `/v1/functions`.
+
+use std::collections::BTreeMap;
+
+use allotment_framework_sdk::Role;
+use serde::{Deserialize, Serialize};
+
+use crate::trigger::Trigger;
+
+/// The largest payload of a synchronous call, and the largest result. Lambda's limit.
+pub const PAYLOAD_LEN_MAX: usize = 6 * 1024 * 1024;
+/// The largest payload of an asynchronous event. Lambda's limit.
+pub const EVENT_LEN_MAX: usize = 1024 * 1024;
+/// The largest definition, as JSON.
+pub const DEFINITION_LEN_MAX: usize = 256 * 1024;
+/// The runtime of `allot map -- COMMAND`. Its handler is the command, as a JSON array.
+pub const COMMAND_RUNTIME: &str = "allot.command";
+/// The region in ARNs and in the environment of workers. Clients may sign with any region.
+pub const REGION: &str = "us-east-1";
+/// The account in ARNs.
+pub const ACCOUNT: &str = "000000000000";
+
+const ENVIRONMENT_LEN_MAX: usize = 4096;
+const TRIGGERS_MAX: usize = 100;
+/// Lambda gives a function one core for this much memory.
+const MIB_PER_CORE: f64 = 1769.0;
+/// Below this, a busy function would start far more workers than an agent has cores.
+const DEFAULT_CPUS_MIN: f64 = 0.25;
+/// The variables that the worker sets. Unlike on Lambda, credentials are the user's to set.
+const RESERVED: [&str; 6] = [
+    "_HANDLER",
+    "AWS_LAMBDA_FUNCTION_MEMORY_SIZE",
+    "AWS_LAMBDA_FUNCTION_NAME",
+    "AWS_LAMBDA_FUNCTION_VERSION",
+    "AWS_LAMBDA_RUNTIME_API",
+    "LAMBDA_TASK_ROOT",
+];
+
+/// A function.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Definition {
+    /// The role whose quota its workers use. The server fills in the caller's team.
+    pub role: Option<String>,
+    /// What runs.
+    pub code: Code,
+    /// Such as `python3.11` or `provided.al2023`. Empty for an image.
+    pub runtime: String,
+    /// Such as `app.handler`. Empty for an image.
+    pub handler: String,
+    /// The memory of one worker.
+    pub memory_mib: u32,
+    /// The cores that one worker is guaranteed; see [`Self::worker_cpus`].
+    pub cpus: Option<f64>,
+    /// The time limit of one call.
+    pub timeout_secs: u32,
+    /// Environment variables.
+    pub environment: BTreeMap<String, String>,
+    /// The most workers at a time: Lambda's reserved concurrency.
+    pub workers_max: Option<u32>,
+    /// How often a failed asynchronous event is repeated.
+    pub retries: u32,
+    /// The wait before the first retry. It doubles for each further one.
+    pub retry_delay_secs: u32,
+    /// How long an asynchronous event may wait.
+    pub event_age_max_secs: u32,
+    /// What calls it.
+    pub triggers: Vec<Trigger>,
+    /// Free text.
+    pub description: String,
+    /// Free labels.
+    pub tags: BTreeMap<String, String>,
+    /// The IAM role that Lambda's clients must send. It is returned to them and grants nothing.
+    pub iam_role: String,
+    /// Delete the function a minute after its last map has ended.
+    pub temporary: bool,
+}
+
+/// The code of a function.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Code {
+    /// The SHA-256, in hex, of an archive that was uploaded for the function's role.
+    Zip(String),
+    /// A container image whose command is a client of the Runtime API.
+    Image {
+        /// Its name, as for Docker.
+        name: String,
+        /// Replaces the image's ENTRYPOINT.
+        #[serde(default)]
+        entrypoint: Vec<String>,
+        /// Replaces the image's CMD.
+        #[serde(default)]
+        command: Vec<String>,
+        /// Replaces the image's WORKDIR.
+        #[serde(default)]
+        workdir: Option<String>,
+    },
+}
+
+impl Default for Definition {
+    /// Lambda's defaults.
+    fn default() -> Self {
+        Self {
+            role: None,
+            code: Code::Zip(String::new()),
+            runtime: String::new(),
+            handler: String::new(),
+            memory_mib: 128,
+            cpus: None,
+            timeout_secs: 3,
+            environment: BTreeMap::new(),
+            workers_max: None,
+            retries: 2,
+            retry_delay_secs: 60,
+            event_age_max_secs: 21_600,
+            triggers: Vec::new(),
+            description: String::new(),
+            tags: BTreeMap::new(),
+            iam_role: String::new(),
+            temporary: false,
+        }
+    }
+}
+
+/// A function and its current state.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FunctionView {
+    /// Unique in the cluster.
+    pub name: String,
+    /// Without the environment and the inputs of schedules, unless the caller may change it.
+    pub definition: Definition,
+    /// Changes with every update.
+    pub revision: u64,
+    /// Seconds since the Unix epoch.
+    pub modified: f64,
+    /// The size of its archive.
+    pub code_len: u64,
+    /// Its workers, including those that are starting.
+    pub workers: usize,
+    /// Calls, events and map items that wait.
+    pub waiting: usize,
+    /// Events that have exhausted their retries.
+    pub failed_events: usize,
+    /// Why it waits or fails, or why a trigger does not work.
+    pub problem: Option<String>,
+    /// The URL of each API that its HTTP triggers belong to.
+    pub urls: BTreeMap<String, String>,
+}
+
+/// An asynchronous event that has exhausted its retries.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FailedEvent {
+    /// The request id that its caller got.
+    pub request_id: String,
+    /// When it was accepted, in seconds since the Unix epoch.
+    pub accepted: f64,
+    /// How often it ran.
+    pub attempts: u32,
+    /// The last error.
+    pub error: String,
+    /// The payload.
+    pub payload: String,
+}
+
+/// The ARN of a function.
+pub fn arn(name: &str) -> String {
+    format!("arn:aws:lambda:{REGION}:{ACCOUNT}:function:{name}")
+}
+
+/// Checks the name of a function or an API.
+///
+/// # Errors
+/// It is not a name that Lambda accepts.
+pub fn check_name(name: &str) -> Result<(), String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    if (1..=64).contains(&name.len()) && name.chars().all(is_allowed) {
+        return Ok(());
+    }
+    Err(format!(
+        "invalid name {name:?}: use 1 to 64 letters, digits, hyphens and underscores"
+    ))
+}
+
+fn check_range(what: &str, value: u32, min: u32, max: u32) -> Result<(), String> {
+    match (min..=max).contains(&value) {
+        true => Ok(()),
+        false => Err(format!("invalid {what} {value}: use {min} to {max}")),
+    }
+}
+
+impl Definition {
+    /// The cores that one worker requests. It may use more while its agent has them to spare.
+    pub fn worker_cpus(&self) -> f64 {
+        let by_memory = (f64::from(self.memory_mib) / MIB_PER_CORE * 100.0).floor() / 100.0;
+        self.cpus.unwrap_or_else(|| by_memory.max(DEFAULT_CPUS_MIN))
+    }
+
+    /// Checks everything that does not depend on the cluster.
+    ///
+    /// # Errors
+    /// The first invalid value, and the valid ones.
+    pub fn validate(&self) -> Result<(), String> {
+        if let Some(role) = &self.role {
+            Role::parse(role).map_err(|error| error.to_string())?;
+        }
+        self.check_code()?;
+        check_range("memory size in MiB", self.memory_mib, 32, 4 << 20)?;
+        check_range("timeout in seconds", self.timeout_secs, 1, 86_400)?;
+        check_range("number of retries", self.retries, 0, 10)?;
+        check_range("retry delay in seconds", self.retry_delay_secs, 0, 3600)?;
+        check_range("event age in seconds", self.event_age_max_secs, 60, 21_600)?;
+        if let Some(cpus) = self.cpus.filter(|cpus| !(0.01..=1024.0).contains(cpus)) {
+            return Err(format!("invalid number of cores {cpus}: use 0.01 to 1024"));
+        }
+        self.check_environment()?;
+        if self.triggers.len() > TRIGGERS_MAX {
+            let n = self.triggers.len();
+            return Err(format!("{n} triggers are too many: use at most {TRIGGERS_MAX}"));
+        }
+        for (at, trigger) in self.triggers.iter().enumerate() {
+            trigger.validate(&self.environment)?;
+            if self.triggers[..at].contains(trigger) {
+                return Err(format!("the trigger `{trigger}` is given twice; remove one"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_code(&self) -> Result<(), String> {
+        let is_bootstrap = self.runtime.starts_with("provided") || self.runtime == "go1.x";
+        match &self.code {
+            Code::Zip(hash) if hash.len() != 64 || hex::decode(hash).is_err() => Err(format!(
+                "invalid code hash {hash:?}: upload a zip archive, or name an image"
+            )),
+            Code::Zip(_) if self.runtime.is_empty() => {
+                Err("a zip archive needs a runtime, such as python3.11 or provided.al2023".into())
+            }
+            Code::Zip(_) if self.handler.is_empty() && !is_bootstrap => {
+                Err("a zip archive needs a handler, such as app.handler".into())
+            }
+            Code::Zip(_) if self.handler.contains('\0') => {
+                Err("the handler contains a NUL character; remove it".into())
+            }
+            Code::Image { name, .. } if name.is_empty() || name.contains(char::is_whitespace) => {
+                Err(format!("invalid image name {name:?}: use REGISTRY/NAME:TAG"))
+            }
+            Code::Image { .. } if !self.runtime.is_empty() || !self.handler.is_empty() => Err(
+                "an image takes no runtime or handler; give the handler as its command".into(),
+            ),
+            Code::Zip(_) | Code::Image { .. } => Ok(()),
+        }
+    }
+
+    fn check_environment(&self) -> Result<(), String> {
+        let mut len = 0;
+        for (name, value) in &self.environment {
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_';
+            if name.is_empty() || !name.chars().all(is_allowed) || value.contains('\0') {
+                return Err(format!(
+                    "invalid environment variable {name:?}: use letters, digits and underscores \
+                     in names, and no NUL in values"
+                ));
+            }
+            if RESERVED.contains(&name.as_str()) {
+                return Err(format!("the environment variable {name} is reserved; remove it"));
+            }
+            len += name.len() + value.len();
+        }
+        if len > ENVIRONMENT_LEN_MAX {
+            return Err(format!(
+                "the environment has {len} bytes, and the limit is {ENVIRONMENT_LEN_MAX}; put \
+                 large values into a file of the function"
+            ));
+        }
+        Ok(())
+    }
+}

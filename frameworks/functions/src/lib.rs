@@ -1,0 +1,6 @@
+//! Functions.
+
+pub mod archive;
+pub mod definition;
+pub mod schedule;
+pub mod trigger;

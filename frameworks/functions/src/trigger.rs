@@ -1,0 +1,159 @@
+//! The sources of calls that a function declares.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::definition::check_name;
+use crate::schedule::Schedule;
+
+const METHODS: [&str; 8] = ["ANY", "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
+
+/// One source of calls.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
+pub enum Trigger {
+    /// Requests below `/http/API`.
+    Http(Http),
+    /// The clock.
+    Schedule {
+        /// `rate(5 minutes)` or `cron(0 12 * * ? *)`, in UTC.
+        expression: String,
+        /// JSON that replaces the scheduled event.
+        #[serde(default)]
+        input: Option<String>,
+    },
+    /// New and changed files in a directory of the framework's host, without subdirectories.
+    Directory {
+        /// An absolute path.
+        path: String,
+        /// Only names that end with this.
+        #[serde(default)]
+        suffix: String,
+    },
+    /// Objects in a bucket, on the server and with the credentials of the function's environment.
+    S3 {
+        /// The bucket.
+        bucket: String,
+        /// Only keys that start with this.
+        #[serde(default)]
+        prefix: String,
+        /// Only keys that end with this.
+        #[serde(default)]
+        suffix: String,
+        /// Fire for deleted objects, instead of new and changed ones.
+        #[serde(default)]
+        removed: bool,
+    },
+}
+
+/// A route of an HTTP API. The default is Lambda's function URL.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Http {
+    /// The API, which functions of one role can share. Default: the function's name.
+    pub api: Option<String>,
+    /// Such as `GET`. Default: `ANY`.
+    pub method: Option<String>,
+    /// Such as `/items/{id}` or `/{proxy+}`. Default: every path that no other route matches.
+    pub path: Option<String>,
+    /// Requests need no authentication.
+    pub public: bool,
+    /// The format of events and results.
+    pub format: Format,
+}
+
+/// A payload format of API Gateway.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Format {
+    /// REST APIs.
+    #[serde(rename = "1.0")]
+    V1,
+    /// HTTP APIs and function URLs.
+    #[default]
+    #[serde(rename = "2.0")]
+    V2,
+}
+
+/// The S3 server that an environment names.
+pub fn s3_endpoint(environment: &BTreeMap<String, String>) -> Option<&str> {
+    let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
+    let url = names.into_iter().find_map(|name| environment.get(name))?;
+    Some(url.trim_end_matches('/'))
+}
+
+impl Http {
+    fn validate(&self) -> Result<(), String> {
+        self.api.as_deref().map_or(Ok(()), check_name)?;
+        if let Some(method) = self.method.as_deref().filter(|it| !METHODS.contains(it)) {
+            return Err(format!("invalid method {method:?}: use {}", METHODS.join(", ")));
+        }
+        let Some(path) = &self.path else {
+            return Ok(());
+        };
+        let is_valid = |segment: &str| {
+            let name = segment.strip_prefix('{').and_then(|it| it.strip_suffix('}'));
+            !name.unwrap_or(segment).contains(['{', '}', '?', '#']) && name != Some("")
+        };
+        let is_greedy_last = path.find("+}").is_none_or(|at| at + 2 == path.len());
+        if path.starts_with('/') && is_greedy_last && path.split('/').all(is_valid) {
+            return Ok(());
+        }
+        Err(format!(
+            "invalid route {path:?}: use a path such as /items, /items/{{id}} or /{{proxy+}}"
+        ))
+    }
+}
+
+impl Trigger {
+    pub(crate) fn validate(&self, environment: &BTreeMap<String, String>) -> Result<(), String> {
+        match self {
+            Self::Http(route) => route.validate(),
+            Self::Schedule { expression, input } => {
+                Schedule::parse(expression)?;
+                let input = input.as_deref().unwrap_or("{}");
+                serde_json::from_str::<serde::de::IgnoredAny>(input)
+                    .map(drop)
+                    .map_err(|error| format!("the input of {expression} is not JSON: {error}"))
+            }
+            Self::Directory { path, .. } if !path.starts_with('/') => {
+                Err(format!("the directory {path:?} is relative; use an absolute path"))
+            }
+            Self::Directory { .. } => Ok(()),
+            Self::S3 { bucket, .. } => {
+                let is_allowed = |c| matches!(c, 'a'..='z' | '0'..='9' | '.' | '-');
+                if !(3..=63).contains(&bucket.len()) || !bucket.chars().all(is_allowed) {
+                    return Err(format!(
+                        "invalid bucket name {bucket:?}: use 3 to 63 lowercase letters, digits, \
+                         dots and hyphens"
+                    ));
+                }
+                s3_endpoint(environment).map(drop).ok_or_else(|| {
+                    format!(
+                        "the trigger for bucket {bucket} needs a server: set AWS_ENDPOINT_URL_S3, \
+                         AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the function's environment"
+                    )
+                })
+            }
+        }
+    }
+}
+
+impl fmt::Display for Trigger {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Http(route) => {
+                f.write_str(if route.public { "public http" } else { "http" })?;
+                let words = [&route.method, &route.path].into_iter().flatten();
+                words.into_iter().try_for_each(|word| write!(f, " {word}"))
+            }
+            Self::Schedule { expression, .. } => f.write_str(expression),
+            Self::Directory { path, suffix } => write!(f, "{path}/*{suffix}"),
+            Self::S3 { bucket, prefix, suffix, removed } => {
+                let change = if *removed { " removed" } else { "" };
+                write!(f, "s3://{bucket}/{prefix}*{suffix}{change}")
+            }
+        }
+    }
+}
