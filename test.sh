@@ -121,9 +121,10 @@ lint_python() {
         { python3 -m venv "$tools" && "$tools/bin/pip" install --quiet ruff==0.13.0 mypy==1.18.1; } || return
     "$tools/bin/ruff" check --quiet --no-cache . || return
     for directory in benches/src cli/tests/docker cli/tests/htcondor cli/tests/mesos examples/python \
-        frameworks/batch/python/src; do
+        frameworks/batch/python/src frameworks/functions/src/worker; do
         "$tools/bin/mypy" --strict --cache-dir=/dev/null "$directory" || return
     done
+    "$tools/bin/mypy" --strict --cache-dir=/dev/null --ignore-missing-imports examples/functions
 }
 
 lint_rust() {

@@ -26,6 +26,16 @@ if [ ! -x "${ALLOT_TEST_KUBERNETES:-$kubernetes/bin}/kube-apiserver" ]; then
     fi
 fi
 
+# Debian has no S3 server with notifications.
+seaweedfs=$cache/seaweedfs
+if [ ! -x "$seaweedfs/bin/weed" ] && ! command -v weed >/dev/null; then
+    if command -v micromamba >/dev/null; then
+        micromamba create --quiet --yes --prefix "$seaweedfs" --channel conda-forge seaweedfs=4.18 >/dev/null
+    else
+        echo "the test of the functions guide will fail; install micromamba, or put SeaweedFS's weed in PATH" >&2
+    fi
+fi
+
 # python3-venv: the htcondor wheel, which reads our event logs and expands submit files.
 # python3-http-parser: pymesos, which therefore runs on the system's Python.
 # util-linux: setpriv, to run the plain-process tests without root.
@@ -123,5 +133,12 @@ import awscli.clidriver, moto.ec2.models, moto.ec2.urls, moto.server
 awscli.clidriver.create_clidriver()'
 }
 
+# The packages that functions bring along. Their tests have no network.
+fill_wheels() {
+    # shellcheck disable=SC2086
+    "$cache/aws/bin/pip" download --quiet --only-binary :all: --dest "$1" $2
+}
+
 cached htcondor trixie
 cached aws 'awscli==1.45.11 moto==5.2.1 flask==3.1.2 flask-cors==6.0.1'
+cached wheels 'awslambdaric==4.2.3 boto3==1.43.11 pillow==13.0.0 mangum==0.22.0'

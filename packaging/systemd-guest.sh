@@ -30,7 +30,7 @@ installs() {
     dpkg --install /root/allot.deb
     id allot
     id allot-task
-    systemd-analyze verify --man=no "${units[@]/%/.service}" allot-spark.service allot-pools.service
+    systemd-analyze verify --man=no "${units[@]/%/.service}" allot-spark.service allot-pools.service allot-functions.service
     prints '' pgrep_or_none '^allot'
 }
 

@@ -41,6 +41,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Views that the command line prints as JSON and YAML.
     let printed = [
         "AccountView",
+        "AccessKeyView",
         "AccessView",
         "AgentView",
         "AuditRecord",
@@ -49,6 +50,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "ClearView",
         "ClusterEvent",
         "ClusterView",
+        "CreatedAccessKey",
         "DagNodeView",
         "DagView",
         "ExecutorView",
@@ -141,7 +143,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // For programs that ask for it; people see what is made of it.
     config = config
         .boxed(".allot.v1.JobView.spec")
-        .field_attribute("allot.v1.JobView.spec", "#[serde(skip)]");
+        .field_attribute("allot.v1.JobView.spec", "#[serde(skip)]")
+        .field_attribute("allot.v1.CallerView.signing_key", "#[serde(skip)]");
     let mut named = prost_build::Config::new();
     named.enable_type_names();
     embed(&descriptors)?;

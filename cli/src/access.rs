@@ -1,10 +1,11 @@
 //! Who belongs to a secured cluster and what he may do: `allot login`, `whoami`, `user`, `token`, `ca`
-//! `secure`, `team`, `secret` and `audit`.
+//! `secure`, `team`, `secret`, `access-key` and `audit`.
 //!
 //! What is made goes to stdout alone, so that scripts can use it; what to do with it stands on stderr.
 
 pub(crate) mod audit;
 pub(crate) mod authority;
+pub(crate) mod key;
 mod oidc;
 pub(crate) mod secret;
 pub(crate) mod secure;

@@ -8,9 +8,9 @@ use futures_util::FutureExt as _;
 
 use crate::context::{self, COMMON, Connection, Context};
 use crate::{
-    access, app, completions, condor, demo, doctor, events, framework, frameworks, help, image,
-    job, kubernetes, local, manual, network, node, output, pool, role, roles, run, serve, setup,
-    sim, task, top, usage, why,
+    access, app, completions, condor, demo, doctor, events, framework, frameworks, function, help,
+    image, job, kubernetes, local, manual, map, network, node, output, pool, role, roles, run,
+    serve, setup, sim, task, top, usage, why,
 };
 
 /// A cluster manager in the two-level style of Apache Mesos.
@@ -65,6 +65,12 @@ enum Command {
     App(app::Args),
     /// Submit and manage batch jobs
     Job(job::Args),
+    /// Deploy and call functions (AWS Lambda handlers)
+    Function(function::Args),
+    /// Run a command or function over many inputs, and print the results in order
+    ///
+    /// Example: `allot map --input 'parts/*.txt' -- ./count {}`
+    Map(Box<map::Args>),
     /// Run Kubernetes workloads with kubectl and helm
     Kubernetes(Box<kubernetes::Args>),
     /// List, drain and manage nodes (agents)
@@ -105,6 +111,8 @@ enum Command {
     Team(access::team::Args),
     /// Store passwords and keys for apps
     Secret(access::secret::Args),
+    /// Manage access keys for boto3 and the aws CLI
+    AccessKey(access::key::Args),
     /// Show who changed what, and which requests were denied
     Audit(access::audit::Args),
     /// Manage join tokens for machines, service accounts and users
@@ -198,6 +206,13 @@ pub(crate) fn standby_dns_folder(args: impl Iterator<Item = OsString>) -> Option
     (args.next()? == "launcher" && args.next()? == "--standby-dns").then(|| args.next())?
 }
 
+/// The rest of `allot function-worker -- ...`, the first process of a function's task.
+pub(crate) fn worker_runtime(args: impl Iterator<Item = OsString>) -> Option<Vec<OsString>> {
+    let mut args = args.skip(1);
+    let is_it = args.next()? == allotment_functions::worker::COMMAND && args.next()? == "--";
+    is_it.then(|| args.collect())
+}
+
 /// Parses the command line; on wrong usage prints why and exits with 2.
 pub(crate) fn parse() -> Cli {
     let mut command = help::grouped(command());
@@ -246,6 +261,8 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Run(args) => run::run(&ctx, args).boxed_local(),
         Command::App(args) => app::run(&ctx, args).boxed_local(),
         Command::Job(args) => job::run(&ctx, args).boxed_local(),
+        Command::Function(args) => function::run(&ctx, args).boxed_local(),
+        Command::Map(args) => map::run(&ctx, *args).boxed_local(),
         Command::Kubernetes(args) => kubernetes::run(&ctx, *args).boxed_local(),
         Command::Node(args) => node::run(&ctx, args).boxed_local(),
         Command::Pool(args) => pool::run(&ctx, args).boxed_local(),
@@ -263,6 +280,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::User(args) => access::user::run(&ctx, args).boxed_local(),
         Command::Team(args) => access::team::run(&ctx, args).boxed_local(),
         Command::Secret(args) => access::secret::run(&ctx, args).boxed_local(),
+        Command::AccessKey(args) => access::key::run(&ctx, args).boxed_local(),
         Command::Audit(args) => access::audit::run(&ctx, args).boxed_local(),
         Command::Token(args) => access::token::run(&ctx, args).boxed_local(),
         Command::Ca(args) => access::authority::run(&ctx, args).boxed_local(),

@@ -13,10 +13,10 @@ use futures_util::future::{BoxFuture, LocalBoxFuture};
 use crate::cluster::Settings;
 use crate::context::Context;
 use crate::roles::framework::Flags;
-use crate::roles::{self, batch, pools, services, spark};
+use crate::roles::{self, batch, functions, pools, services, spark};
 
 /// In the order in which `allot local` starts them.
-pub(crate) static SHIPPED: [Shipped; 4] = [
+pub(crate) static SHIPPED: [Shipped; 5] = [
     Shipped {
         descriptor: &allotment_services::DESCRIPTOR,
         command: Some(services::COMMAND),
@@ -36,6 +36,11 @@ pub(crate) static SHIPPED: [Shipped; 4] = [
         descriptor: &allotment_pools::DESCRIPTOR,
         command: Some(pools::COMMAND),
         start_local: Some(pools::start_local),
+    },
+    Shipped {
+        descriptor: &allotment_functions::DESCRIPTOR,
+        command: Some(functions::COMMAND),
+        start_local: None,
     },
 ];
 

@@ -12,7 +12,16 @@ pub(crate) const COMPONENTS: &str = "Components";
 const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Workloads",
-        &["run", "app", "job", "kubernetes", "task", "why"],
+        &[
+            "run",
+            "app",
+            "job",
+            "function",
+            "map",
+            "kubernetes",
+            "task",
+            "why",
+        ],
     ),
     (
         "Cluster",
@@ -33,7 +42,16 @@ const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Security",
         &[
-            "login", "whoami", "user", "team", "token", "secret", "audit", "ca", "secure",
+            "login",
+            "whoami",
+            "user",
+            "team",
+            "token",
+            "access-key",
+            "secret",
+            "audit",
+            "ca",
+            "secure",
         ],
     ),
     (COMPONENTS, &["local", "master", "agent"]),

@@ -96,7 +96,11 @@ pub(crate) async fn request(
     url: &str,
     body: Option<Bytes>,
 ) -> anyhow::Result<Reply> {
-    let response = open(peer, method, url, body).await?;
+    read(open(peer, method, url, body).await?, url).await
+}
+
+/// Reads the whole response from `url`.
+pub(crate) async fn read(response: Response<Incoming>, url: &str) -> anyhow::Result<Reply> {
     let status = response.status();
     let deployment = response.headers().get("marathon-deployment-id");
     let deployment = deployment.and_then(|id| Some(id.to_str().ok()?.to_owned()));
@@ -119,6 +123,24 @@ pub(crate) async fn open(
     url: &str,
     body: Option<Bytes>,
 ) -> anyhow::Result<Response<Incoming>> {
+    send(
+        peer,
+        Request::builder().method(method),
+        url,
+        body,
+        ANSWER_TIMEOUT,
+    )
+    .await
+}
+
+/// As [`open`], with the method and headers of `request`, and a time limit for the response.
+pub(crate) async fn send(
+    peer: Peer,
+    request: http::request::Builder,
+    url: &str,
+    body: Option<Bytes>,
+    timeout: Duration,
+) -> anyhow::Result<Response<Incoming>> {
     let wrong = |why: &str| Failure::Usage(format!("{url:?} {why}; use http://host:port"));
     let uri: hyper::Uri = url.parse().map_err(|_| wrong("is not a valid URL"))?;
     if uri.scheme_str() != Some("http") {
@@ -140,8 +162,7 @@ pub(crate) async fn open(
     };
     let broke =
         |error: hyper::Error| peer.unreachable(&base, &format!("the connection failed ({error})"));
-    let request = Request::builder()
-        .method(method)
+    let request = request
         .uri(uri.path_and_query().map_or("/", |p| p.as_str()))
         .header(hyper::header::HOST, base.trim_start_matches("http://"))
         .header(hyper::header::ACCEPT, "application/json");
@@ -152,9 +173,9 @@ pub(crate) async fn open(
     };
     let request = request.body(body.unwrap_or_default().into())?;
     let asking = allotment_security::http::ask(Box::pin(stream), request);
-    let answer = tokio::time::timeout(ANSWER_TIMEOUT, asking).await;
+    let answer = tokio::time::timeout(timeout, asking).await;
     let answer = answer.map_err(|_| {
-        let cause = format!("no response within {} s", ANSWER_TIMEOUT.as_secs());
+        let cause = format!("no response within {} s", timeout.as_secs());
         peer.unreachable(&base, &cause)
     })?;
     Ok(answer.map_err(broke)?)

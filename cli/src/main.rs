@@ -28,6 +28,7 @@ mod exit;
 mod files;
 mod framework;
 mod frameworks;
+mod function;
 mod help;
 mod http;
 mod image;
@@ -37,6 +38,7 @@ mod leader;
 mod local;
 mod logging;
 mod manual;
+mod map;
 mod master;
 mod network;
 mod node;
@@ -68,6 +70,10 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    allotment_agent::restore_wrapped_task();
+    if let Some(runtime) = cli::worker_runtime(std::env::args_os()) {
+        return allotment_functions::worker::main(runtime).into();
+    }
     // The launcher is one small process without threads: it must not get further than this.
     if let Some(socket) = cli::launcher_socket(std::env::args()) {
         return exit::status(allotment_agent::launcher_main(socket));

@@ -32,6 +32,7 @@ pub(crate) enum Peer {
     Batch,
     Spark,
     Pools,
+    Functions,
     Kubernetes,
     /// Any framework that is registered with the master.
     Framework,
@@ -47,6 +48,7 @@ impl Peer {
             | Self::Batch
             | Self::Spark
             | Self::Pools
+            | Self::Functions
             | Self::Kubernetes
             | Self::Framework => Kind::Program,
         }
@@ -84,6 +86,10 @@ impl Peer {
             Self::Pools => (
                 "the controller of pools",
                 "start it with `allot local` or `allot pools`",
+            ),
+            Self::Functions => (
+                "the functions framework",
+                "start it with `allot local` or `allot functions`",
             ),
             Self::Kubernetes => (
                 "the Kubernetes framework",

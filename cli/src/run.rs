@@ -37,6 +37,7 @@ use crate::output;
 use once::{Once, Stage};
 use progress::Progress;
 use streams::Streams;
+pub(crate) use task::variables;
 use terminal::Typing;
 
 /// What a shell reports after Ctrl-C and SIGTERM.

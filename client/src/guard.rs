@@ -5,8 +5,10 @@
 //! served and a minute after. So no agent holds a table of passwords, and a right that is taken away
 //! ends what goes on by it.
 
+mod signed;
+
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use allotment_proto::allot;
@@ -17,12 +19,14 @@ use allotment_security::{
     sealed,
 };
 use axum::response::Response;
+use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use tokio::sync::watch;
 use tonic::{Code, Status};
 
 use crate::audit::{self, Reporter};
 use crate::enroll::leader_known_to;
+pub use signed::SignedRequest;
 
 /// How long an answer is kept that nobody needs.
 const KEPT: Duration = Duration::from_secs(60);
@@ -34,6 +38,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 const HANDOVER_RETRIES: u32 = 10;
 /// The most callers that are known at the same time.
 const KNOWN_MAX: usize = 10_000;
+/// Starts the error while no master answers.
+const NO_MASTER: &str = "no master is available to authenticate the request";
 
 /// What the masters say of somebody.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +51,8 @@ struct Said {
     owner: Option<String>,
     /// It is of his own framework.
     own: bool,
+    /// For a question about an access key.
+    signing_key: Option<Bytes>,
 }
 
 /// Nothing yet, or why nothing can be said.
@@ -70,6 +78,8 @@ pub struct Door {
     guard: Guard,
     peer: Option<Peer>,
     authorization: Option<String>,
+    /// The access key whose signature was verified.
+    signer: Option<Arc<allot::SigningScope>>,
     noted: Arc<Noted>,
 }
 
@@ -104,6 +114,7 @@ impl Guard {
             guard: self.clone(),
             peer: peer.cloned(),
             authorization: authorization.map(ToOwned::to_owned),
+            signer: None,
             noted: Arc::default(),
         }
     }
@@ -142,29 +153,52 @@ impl Guard {
         door
     }
 
-    /// What the masters say, from now on.
-    fn ask(&self, request: allot::IdentifyRequest) -> watch::Receiver<News> {
-        let parts = [
-            &request.kind,
-            &request.name,
-            &request.authorization,
-            &request.framework_id,
-            &request.task_id,
-            &request.address,
-        ];
-        let parts = parts.map(|part| part.as_deref().unwrap_or_default());
-        let key = sealed::hash(&parts.join("\0"));
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.retain(|_, said| said.has_changed().is_ok());
-        if let Some(said) = known.get(&key) {
-            return said.clone();
+    fn known(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, watch::Receiver<News>>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What the masters say, from now on. If the question is new, also its key in the cache.
+    fn ask(&self, request: allot::IdentifyRequest) -> (watch::Receiver<News>, Option<Vec<u8>>) {
+        let key = digest(&request);
+        let mut known = self.known();
+        if let Some(said) = known.get(&key).filter(|said| said.has_changed().is_ok()) {
+            return (said.clone(), None);
         }
+        known.retain(|_, said| said.has_changed().is_ok());
         let (news, said) = watch::channel(None);
         if known.len() < KNOWN_MAX {
-            known.insert(key, said.clone());
+            known.insert(key.clone(), said.clone());
         }
         tokio::spawn(hear(self.credentials.clone(), request, news));
-        said
+        (said, Some(key))
+    }
+}
+
+/// Identifies a question without keeping its password.
+fn digest(request: &allot::IdentifyRequest) -> Vec<u8> {
+    let parts = [
+        &request.kind,
+        &request.name,
+        &request.authorization,
+        &request.framework_id,
+        &request.task_id,
+        &request.address,
+    ];
+    let mut parts = parts
+        .map(|part| part.as_deref().unwrap_or_default())
+        .to_vec();
+    if let Some(own) = &request.signing {
+        parts.extend([&*own.key_id, &own.date, &own.region, &own.service]);
+    }
+    sealed::hash(&parts.join("\0"))
+}
+
+/// Waits for the masters' first answer.
+async fn answered(said: &mut watch::Receiver<News>) -> Result<(), Status> {
+    let answer = tokio::time::timeout(ANSWER_TIMEOUT, said.wait_for(Option::is_some));
+    match answer.await {
+        Ok(Ok(_)) => Ok(()),
+        _ => Err(Status::unavailable(format!("{NO_MASTER}; try again"))),
     }
 }
 
@@ -177,7 +211,7 @@ async fn hear(
     // One is held by the guard.
     let unwanted = async {
         let mut idle = Duration::ZERO;
-        while idle < KEPT {
+        while idle < KEPT && !news.is_closed() {
             tokio::time::sleep(PAUSE).await;
             idle = if news.receiver_count() > 1 {
                 Duration::ZERO
@@ -226,10 +260,7 @@ async fn hear(
                 }
                 // While no master answers, what was known holds on.
                 Some(status) if !known => {
-                    let reason = format!(
-                        "no master is available to authenticate the request: {}",
-                        status.message()
-                    );
+                    let reason = format!("{NO_MASTER}: {}", status.message());
                     news.send_replace(Some(Err(reason)));
                 }
                 _ => {}
@@ -270,6 +301,7 @@ fn said(view: allot::CallerView) -> Said {
         app: view.app,
         owner: view.owner,
         own: view.own == Some(true),
+        signing_key: view.signing_key,
     }
 }
 
@@ -296,24 +328,25 @@ impl Door {
                 request.name = Some(identity.name.clone());
             }
             Some(Certified::Worthless(why)) => return Err(unknown(why.to_string())),
+            _ if self.signer.is_some() => request.signing = self.signer.as_deref().cloned(),
             Some(Certified::Nobody) | None => {
                 request.authorization.clone_from(&self.authorization);
                 let peer = self.peer.as_ref().filter(|_| self.authorization.is_some());
                 request.address = peer.map(|peer| peer.address.ip().to_string());
             }
         }
-        let mut said = self.guard.ask(request);
-        let answered = tokio::time::timeout(ANSWER_TIMEOUT, said.wait_for(Option::is_some)).await;
-        if matches!(answered, Ok(Ok(_))) {
-            drop(answered);
-            if let Some(Ok(first)) = &*said.borrow() {
-                let _ = self.noted.caller.set((first.caller.clone(), said.clone()));
-            }
-            return Ok(Some(said));
+        let (mut said, _) = self.guard.ask(request);
+        answered(&mut said).await?;
+        self.note(&said);
+        Ok(Some(said))
+    }
+
+    /// Records an authenticated caller for [`Self::finish`]. The first one counts.
+    fn note(&self, said: &watch::Receiver<News>) {
+        if let Some(Ok(first)) = &*said.borrow() {
+            let first = || (first.caller.clone(), said.clone());
+            self.noted.caller.get_or_init(first);
         }
-        Err(Status::unavailable(
-            "no master is available to authenticate the request; try again",
-        ))
     }
 
     /// Whether he showed a certificate, here or to the standby that asks for him.
@@ -389,9 +422,7 @@ impl Door {
         match news {
             Some(Ok(said)) => Ok(said.caller),
             Some(Err(why)) => Err(unknown(why)),
-            None => Err(unknown(
-                "no master is available to authenticate the request",
-            )),
+            None => Err(unknown(NO_MASTER)),
         }
     }
 
@@ -457,9 +488,7 @@ impl Pass {
             Some(Ok(said)) => said,
             Some(Err(why)) => return Err(unknown(why)),
             None => {
-                return Err(unknown(
-                    "no master is available to authenticate the request",
-                ));
+                return Err(unknown(NO_MASTER));
             }
         };
         if said.own {

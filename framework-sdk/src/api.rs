@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_proto::{allot, mesos, session};
+use allotment_proto::{allot, features, mesos, session};
 use allotment_types::{
     AgentId, ExecutorId, FrameworkId, OfferId, Resources, Role, TaskId, Timestamp,
 };
@@ -148,6 +148,15 @@ pub struct InverseOffer {
 }
 
 impl Offer {
+    /// Whether the agent and the master support a task option; see [`features`] for the words.
+    pub fn has_feature(&self, word: &str) -> bool {
+        self.attributes.iter().any(|attribute| {
+            attribute.name == features::ATTRIBUTE
+                && matches!(&attribute.value, AttributeValue::Text(words)
+                    if words.split(' ').any(|own| own == word))
+        })
+    }
+
     /// The call that launches `tasks` here and gives back what they leave, for Mesos' 5 s; with no
     /// tasks it declines.
     pub fn accept(self, tasks: Vec<Task>) -> Call {

@@ -68,6 +68,17 @@ pub struct Share {
     pub limits: Vec<(Name, Fixed)>,
 }
 
+/// Work of any framework that cannot start now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Blocked {
+    /// The id of its framework.
+    pub framework: String,
+    /// Its role.
+    pub role: String,
+    /// The kind of obstacle, as in [`allot::WaitReason`].
+    pub kind: String,
+}
+
 /// A view of the cluster; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Cluster {
@@ -130,6 +141,25 @@ impl Cluster {
             Ok(answer.into_inner().roles)
         });
         Ok(listed.await?.into_iter().map(share).collect())
+    }
+
+    /// The waiting work that this process may see, without what is about to start.
+    ///
+    /// # Errors
+    /// No master responds within two seconds.
+    pub async fn blocked(&self) -> Result<Vec<Blocked>, String> {
+        let listed = self.ask_leader(|mut leader| async move {
+            let answer = leader.get_demand(allot::GetDemandRequest {}).await?;
+            Ok(answer.into_inner().waiting)
+        });
+        let blocked = |view: allot::WaitingView| {
+            Some(Blocked {
+                framework: view.framework_id,
+                role: view.role,
+                kind: view.state?,
+            })
+        };
+        Ok(listed.await?.into_iter().filter_map(blocked).collect())
     }
 
     /// Where an agent serves, as far as the leading master knows; `None` when it has left for good.

@@ -31,6 +31,12 @@ pub struct TaskExtras {
     pub check: Option<mesos::CheckInfo>,
     /// Its account on the agent's host; see [`Task::with_host_user`].
     pub host_user: Option<String>,
+    /// If not empty, the container runs the agent's own `allot` program with these arguments,
+    /// followed by the task's program and its arguments. This also works inside any image.
+    ///
+    /// It needs an offer with the [feature](crate::Offer::has_feature)
+    /// [`allotment_proto::features::WRAPPER`], and does not apply to [`crate::Command::InExecutor`].
+    pub wrapper: Vec<String>,
 }
 
 /// What is said in addition of one executor.
@@ -161,6 +167,7 @@ impl Extras {
             };
             task.check = extras.check.clone().map(Box::new);
             if let Some(command) = &mut task.command {
+                command.wrapper.clone_from(&extras.wrapper);
                 command.host_user.clone_from(&extras.host_user);
             }
             for (name, &value) in &extras.limits {

@@ -11,7 +11,7 @@ pub use allotment_proto::allot::{
     SharedVolume, SharedVolumes, VolumeFiles,
 };
 use allotment_proto::features;
-use allotment_types::{AgentId, AttributeValue, ExecutorId};
+use allotment_types::{AgentId, ExecutorId};
 use prost::Message as _;
 
 use crate::{Call, Offer};
@@ -35,11 +35,7 @@ impl Progress {
 
 /// Whether the offer's agent and the master support lifecycles and shared volumes.
 pub fn are_supported(offer: &Offer) -> bool {
-    offer.attributes.iter().any(|attribute| {
-        attribute.name == features::ATTRIBUTE
-            && matches!(&attribute.value, AttributeValue::Text(words)
-                if words.split(' ').any(|word| word == features::GROUPS))
-    })
+    offer.has_feature(features::GROUPS)
 }
 
 /// The call that replaces a volume's files. Repeat it until [`files_replaced`] has the answer.

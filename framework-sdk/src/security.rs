@@ -20,6 +20,8 @@
 //! # }
 //! ```
 
+use std::sync::Arc;
+
 pub use allotment_client::enroll::{Enrolled, Newcomer, enroll, keep};
 pub use allotment_client::guard::{ASKED_BY, Door, Guard, Pass};
 pub use allotment_client::secrets::SecretReader;
@@ -27,8 +29,25 @@ pub use allotment_security::credentials::Material;
 pub use allotment_security::dial::Dial;
 pub use allotment_security::http::Pool;
 pub use allotment_security::origin::refuse_foreign_pages;
-pub use allotment_security::teams;
 pub use allotment_security::{
     Caller, Certified, Credentials, Denied, Grant, Identity, Incoming, Invitation, Kind, Object,
     Peer, Right,
 };
+pub use allotment_security::{accounts, sigv4, teams};
+
+/// A client for `http` and `https` addresses outside the cluster, which trusts the system's CAs.
+/// It reads them from disk, so create one and clone it.
+///
+/// # Errors
+/// TLS cannot be set up.
+pub fn web_client() -> Result<Pool, String> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = rustls::ClientConfig::builder_with_provider(provider);
+    let config = config.with_safe_default_protocol_versions();
+    let config = config.map_err(|error| error.to_string())?;
+    Ok(Pool::of_web(
+        config.with_root_certificates(roots).with_no_client_auth(),
+    ))
+}

@@ -103,6 +103,7 @@ pub fn executor(info: &mesos::ExecutorInfo) -> mesos::ExecutorInfo {
     shown.container = info.container.as_ref().map(container);
     if let Some(command) = &mut shown.command {
         command.host_user = None;
+        command.wrapper.clear();
         for variable in command
             .environment
             .iter_mut()

@@ -12,6 +12,8 @@ pub const ATTRIBUTE: &str = "allot.features";
 pub const STARTUP: &str = "startup";
 /// The word for lifecycles and shared volumes in task groups.
 pub const GROUPS: &str = "groups";
+/// The word for `CommandInfo.wrapper`.
+pub const WRAPPER: &str = "wrapper";
 
 /// The attribute for the offers of `agent`, or `None` if it has no known feature.
 pub fn attribute(agent: &AgentInfo) -> Option<Attribute> {
@@ -19,6 +21,7 @@ pub fn attribute(agent: &AgentInfo) -> Option<Attribute> {
         Feature::Unknown | Feature::ResizeVolume => None,
         Feature::Startup => Some(STARTUP),
         Feature::Groups => Some(GROUPS),
+        Feature::Wrapper => Some(WRAPPER),
     });
     let value = words.collect::<Vec<_>>().join(" ");
     (!value.is_empty()).then(|| Attribute {

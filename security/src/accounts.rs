@@ -4,6 +4,7 @@
 //! NSS modules, so `getent` is asked next, which finds LDAP and SSSD accounts. All functions block.
 
 mod getent;
+mod impersonate;
 
 use std::ffi::CString;
 use std::io;
@@ -13,6 +14,7 @@ use nix::unistd::{Gid, Group, Uid, User, geteuid, getgrouplist};
 use ring::digest::{SHA256, digest};
 
 use getent::Getent;
+pub use impersonate::act_as;
 
 /// Names with this prefix need no account on a host; see [`dynamic_id`].
 pub const DYNAMIC_PREFIX: &str = "allot-team-";

@@ -12,7 +12,7 @@ use axum::http::{Request, Response, Uri};
 use axum::{BoxError, Router};
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming as Answer;
-use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::legacy::{Builder, Client, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -96,7 +96,10 @@ impl Pool {
     /// To `http` and `https` addresses outside of the cluster, in HTTP/1.1.
     pub fn of_web(tls: rustls::ClientConfig) -> Self {
         let web = hyper_rustls::HttpsConnectorBuilder::new().with_tls_config(tls);
-        let web = web.https_or_http().enable_http1().build();
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        let web = web.https_or_http().enable_http1().wrap_connector(tcp);
         let connector = Connector(Arc::new(move |uri| {
             let connecting = web.clone().call(uri);
             Box::pin(async { Ok(erased(TokioIo::new(connecting.await?))) })

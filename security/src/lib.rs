@@ -13,6 +13,7 @@
 //! - [`site`]: an operator's own certificate. `tickets`: whoever comes again. [`sealed`]: secrets at
 //!   rest.
 //! - [`accounts`]: Unix accounts and groups of this host.
+//! - [`sigv4`]: AWS Signature Version 4.
 //!
 //! Who exists and what he was granted is the masters' to know: they keep it in their registry.
 
@@ -31,6 +32,7 @@ pub mod origin;
 pub mod private;
 pub mod rights;
 pub mod sealed;
+pub mod sigv4;
 pub mod site;
 pub mod teams;
 mod tickets;

@@ -4,10 +4,13 @@
 //! ```text
 //! allotment-launcher agent MASTER WORK_DIR ISOLATION
 //! allotment-launcher floor TIMES
+//! allotment-launcher run PROGRAM [ARGUMENT...]
 //! ```
+//!
+//! `run` is the simplest wrapper of a task.
 
 use std::ffi::OsString;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use allotment_agent::{Config, LauncherCommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -17,6 +20,7 @@ use tokio::signal::unix::{SignalKind, signal};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    allotment_agent::restore_wrapped_task();
     let given: Vec<OsString> = std::env::args_os().skip(1).collect();
     if let [command, flag, words @ ..] = &given[..]
         && command == "launcher"
@@ -32,6 +36,12 @@ fn main() -> ExitCode {
             ended(allotment_agent::standby_main(folder.as_ref()).map_err(Into::into))
         }
         ["agent", master, work_dir, isolation] => agent(master, work_dir, isolation),
+        ["run", program, ref arguments @ ..] => {
+            match Command::new(program).args(arguments).status() {
+                Ok(exit) => status(exit.code().unwrap_or(1)),
+                Err(error) => ended(Err(error.into())),
+            }
+        }
         ["floor", times] => match times.parse() {
             Ok(times) => ended(allotment_agent::run_floor(times).map_err(Into::into)),
             Err(_) => ExitCode::from(2),

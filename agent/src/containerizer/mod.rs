@@ -33,6 +33,7 @@ pub use launcher::launcher_main;
 pub(crate) use sockets::Connection;
 pub(crate) use statistics::statistics;
 pub use supervisor::process::LauncherError;
+pub use sys::restore_wrapped_task;
 pub(crate) use sys::{act_as, with_fs_user};
 pub use unpack::unpack_main;
 pub(crate) use usage::usage_below;

@@ -50,6 +50,12 @@ pub struct Confinement {
     /// What its process does before it executes the program.
     #[prost(message, optional, boxed, tag = "22")]
     pub startup: Option<Box<Startup>>,
+    /// If not empty, the arguments of the agent's own program, which runs in front of the task's.
+    #[prost(string, repeated, tag = "23")]
+    pub wrapper: Vec<String>,
+    /// It gets a private `/tmp` where the agent can mount one.
+    #[prost(bool, tag = "24")]
+    pub prefers_private_tmp: bool,
     /// Folders and files at other places.
     #[prost(message, repeated, tag = "7")]
     pub volumes: Vec<Volume>,
@@ -338,6 +344,7 @@ impl Confinement {
         }
         self.stdin = container.stdin.as_deref().map(input).transpose()?;
         self.stderr_to_stdout = container.stderr_to_stdout();
+        self.prefers_private_tmp = container.prefer_private_tmp();
         if let Some(startup) = &container.startup {
             super::startup::check(startup, container)?;
             self.startup = Some(startup.clone());

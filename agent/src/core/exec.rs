@@ -134,6 +134,11 @@ impl Command {
     /// What is wrong with it, as a clause with the command as its subject.
     pub fn of(info: &mesos::CommandInfo) -> Result<Self, String> {
         let (program, argv) = launch::program(info)?;
+        if !info.wrapper.is_empty() {
+            return Err(
+                "has a wrapper, which only tasks and executors may have; omit it".to_owned(),
+            );
+        }
         if !info.uris.is_empty() {
             return Err("has URIs, which only tasks may have; fetch them for the task".to_owned());
         }

@@ -346,11 +346,17 @@ fn lay_out(
         Some(arguments) => (String::new(), arguments),
         None => program(command).map_err(|what| invalid(format!(" {what}")))?,
     };
-    if command.uris.len() > URIS_MAX || argv.len() > ARGUMENTS_MAX {
+    if !command.wrapper.is_empty() && confinement.startup.is_some() {
+        let why = " has both `command.wrapper` and `container.startup`; omit one of them";
+        return Err(invalid(why.to_owned()));
+    }
+    confinement.wrapper.clone_from(&command.wrapper);
+    let n_arguments = command.wrapper.len() + argv.len();
+    if command.uris.len() > URIS_MAX || n_arguments > ARGUMENTS_MAX {
         return Err(invalid(format!(
             " has {} URIs and {} arguments; the limits are {URIS_MAX} and {ARGUMENTS_MAX}",
             command.uris.len(),
-            argv.len()
+            n_arguments
         )));
     }
     let directory = match &image {

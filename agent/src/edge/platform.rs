@@ -37,7 +37,7 @@ pub fn assumed_attributes() -> Vec<mesos::Attribute> {
     let path = environment.iter().find(|(name, _)| name == "PATH");
     let platform = describe(path.map_or("", |(_, path)| path), true);
     attributes.push_text(Config::PLATFORM_ATTRIBUTE, &platform);
-    let words = [features::STARTUP, features::GROUPS].join(" ");
+    let words = [features::STARTUP, features::GROUPS, features::WRAPPER].join(" ");
     attributes.push_text(features::ATTRIBUTE, &words);
     attributes.to_wire()
 }

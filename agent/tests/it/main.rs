@@ -40,3 +40,4 @@ mod succession;
 mod support;
 mod terminal;
 mod volumes;
+mod wrapper;

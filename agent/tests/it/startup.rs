@@ -54,7 +54,8 @@ async fn every_step_is_performed_also_by_an_init_that_is_reused() {
         assert!(c.registered.agent.features().eq([
             Feature::Startup,
             Feature::ResizeVolume,
-            Feature::Groups
+            Feature::Groups,
+            Feature::Wrapper
         ]));
         let home = tempfile::tempdir().unwrap();
         let at = |name: &str| home.path().join(name);

@@ -84,6 +84,32 @@ image_netshoot() {
     config='"Cmd": ["sh"]'
 }
 
+# The tag is part of each result. It has no C library.
+image_lambda() {
+    cat > "$root/bin/runtime" <<'END'
+#!/bin/sh
+api=http://$AWS_LAMBDA_RUNTIME_API/2018-06-01/runtime/invocation
+while id=$(wget -S -O /tmp/event "$api/next" 2>&1 | grep -i request-id); do
+    wget -q -O /dev/null --post-data "[\"$RELEASE\", \"$1\", $(cat /tmp/event)]" "$api/${id##* }/response"
+done
+END
+    chmod +x "$root/bin/runtime"
+    config='"Entrypoint": ["runtime"], "Cmd": ["default"], "Env": ["PATH=/bin", "RELEASE='${1##*:}'"]'
+}
+
+# The system's Python, with the packages and the handler in the directory $LAMBDA_CODE.
+image_python() {
+    local version
+    version=$(basename "$(realpath /usr/bin/python3)")
+    programs /usr/bin/python3
+    mkdir -p "$root/var"
+    cp --recursive "$LAMBDA_CODE" "$root/var/task"
+    ldd "$LAMBDA_CODE"/*.so | grep -o ' /[^ ]*' | xargs cp --dereference --parents --no-clobber --target-directory "$root"
+    tar --create --exclude=__pycache__ --exclude='config-*' --exclude=test --directory / "usr/lib/$version" |
+        tar --extract --directory "$root"
+    config='"Entrypoint": ["/usr/bin/python3", "-m", "awslambdaric"], "Cmd": ["app.handler"], "WorkingDir": "/var/task"'
+}
+
 # Moves a file into the OCI layout, and prints the fields of its descriptor.
 blob() {
     local digest

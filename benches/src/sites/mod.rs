@@ -16,7 +16,7 @@ use anyhow::ensure;
 pub use host::{LoginHost, ROOT, USER};
 
 /// A directory that `.ci/install.sh` has filled.
-fn cached(name: &str) -> anyhow::Result<PathBuf> {
+pub fn cached(name: &str) -> anyhow::Result<PathBuf> {
     let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
     let home = variable("HOME").unwrap_or_else(|| "/var/tmp".into());
     let cache = variable("XDG_CACHE_HOME").unwrap_or_else(|| home.join(".cache"));

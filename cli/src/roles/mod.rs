@@ -7,6 +7,7 @@ pub(crate) mod allocator;
 pub(crate) mod batch;
 mod ephemeral;
 pub(crate) mod framework;
+pub(crate) mod functions;
 pub(crate) mod master;
 pub(crate) mod network;
 pub(crate) mod oversubscription;

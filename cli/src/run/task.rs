@@ -1,7 +1,7 @@
 //! The task that the command line describes.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use allotment_framework_sdk::{Task, TerminalSize};
 use allotment_types::{Resources, TaskId};
@@ -28,14 +28,7 @@ pub(super) fn read(args: Args) -> Result<(Task, Vec<Published>), Failure> {
     let stem: String = name.chars().filter(|c| readable(*c)).take(32).collect();
     let id = TaskId::parse(&format!("run-{stem}.{}", std::process::id()))
         .map_err(|error| Failure::Usage(error.to_string()))?;
-    let mut env = BTreeMap::new();
-    for file in &args.env_file {
-        env.extend(variables_in(file)?);
-    }
-    for variable in args.env {
-        let (key, value) = self::variable(&variable)?;
-        env.insert(key, value);
-    }
+    let mut env = variables(&args.env_file, &args.env)?;
     let terminal = args.tty.then(|| {
         let size = crate::task::window();
         let side = |n: u32| u16::try_from(n).unwrap_or(0);
@@ -73,6 +66,22 @@ fn short_name(program: Option<&String>, image: Option<&str>) -> String {
         }
         (None, None) => String::new(),
     }
+}
+
+/// The environment that `--env-file` and `--env` describe.
+pub(crate) fn variables(
+    files: &[PathBuf],
+    given: &[String],
+) -> Result<BTreeMap<String, String>, Failure> {
+    let mut env = BTreeMap::new();
+    for file in files {
+        env.extend(variables_in(file)?);
+    }
+    for text in given {
+        let (key, value) = variable(text)?;
+        env.insert(key, value);
+    }
+    Ok(env)
 }
 
 /// `K=V`, or `K` with its value from here.

@@ -24,6 +24,7 @@ mod framework;
 mod full_cluster;
 mod full_disk;
 mod full_disk_start;
+mod functions;
 mod holes;
 mod htcondor;
 mod images;

@@ -8,7 +8,7 @@ const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mesos");
 
 /// The Python tests set their own deadlines, because the first one installs the clients.
 #[track_caller]
-fn passes(command: &mut Command) {
+pub(crate) fn passes(command: &mut Command) {
     let output = command.output().unwrap();
     let [logs, report] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
     assert!(output.status.success(), "{logs}{report}");

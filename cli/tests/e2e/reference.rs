@@ -98,7 +98,15 @@ fn the_metrics_reference_is_current() {
     let data = folder();
     let resources = "--resources=cpus:2;mem:1024;disk:1024";
     let mut local = Process::start(&["local", "--port=0", resources, "--data", text(data.path())]);
-    let components = ["Master", "Agent", "Services", "Batch", "Spark", "Pools"];
+    let components = [
+        "Master",
+        "Agent",
+        "Services",
+        "Batch",
+        "Spark",
+        "Pools",
+        "Functions",
+    ];
     let urls = components.map(|name| local.ready(&name.to_lowercase()));
 
     // The metrics of roles need a quota and a running task.

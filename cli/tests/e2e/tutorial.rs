@@ -40,7 +40,7 @@ fn the_tutorial_prints_what_it_shows() {
 /// A `console` block is executed. Any other block is a file that the text before it names.
 pub(crate) fn follow(page: &str, start: &str, home: &Path) {
     let mut cluster = Process::start_command(in_new_network(start, home));
-    cluster.ready("pools");
+    cluster.ready("functions");
     let mut n_commands = 0;
     let parts: Vec<_> = page.split("```").collect();
     for pair in parts.chunks_exact(2) {
@@ -101,7 +101,11 @@ fn in_network_of(cluster: &Process, line: &str, home: &Path) -> Command {
 fn reader(program: &str, home: &Path) -> Command {
     let allot = common::command(&[]);
     let installed = Path::new(allot.get_program()).parent().unwrap().display();
-    let path = format!("{installed}:{}", std::env::var("PATH").unwrap());
+    let path = format!(
+        "{installed}:{}/bin:{}",
+        home.display(),
+        std::env::var("PATH").unwrap()
+    );
     let mut command = Command::new(program);
     command
         .env_clear()

@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 import time
 import unittest
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -57,7 +57,7 @@ class Cluster:
         if name not in self.masters:
             self.masters[name] = f"127.0.0.1:{self._reserve_port()}"
         port = self.masters[name].split(":")[1]
-        self._start(name, "master", "--port", port, "--data", str(self.directory / name), *flags)
+        self.start(name, "master", "--port", port, "--data", str(self.directory / name), *flags)
         if "--secure" in flags:
             eventually("the cluster has a CA", self.admin.exists)
 
@@ -84,15 +84,15 @@ class Cluster:
         leader = self.leader()
         return next(address for name, address in self.masters.items() if name != leader)
 
-    def start_agent(self, name: str = "agent-0", resources: str = "cpus:4;mem:2048") -> str:
+    def start_agent(self, name: str = "agent-0", resources: str = "cpus:4;mem:2048", flags: Sequence[str] = ()) -> str:
         """Starts an agent, and returns its `host:port` once it is registered."""
         before = {node["id"] for node in self.list("node")}
         join = ["--master", ",".join(self.masters.values())]
         if self.admin.exists():
             join = ["--join", self.allot("token", "add", "agent")]
-        address = self._start(
+        address = self.start(
             name,
-            *("agent", "--port=0", "--hostname=localhost", "--tasks-end-with-agent", *join),
+            *("agent", "--port=0", "--hostname=localhost", "--tasks-end-with-agent", *join, *flags),
             *("--work-dir", str(self.directory / name)),
             *("--resources", f"{resources};disk:1024;ports:[31000-31099]"),
         )
@@ -148,7 +148,7 @@ class Cluster:
         self._ports.append(port)
         return int(port.getsockname()[1])
 
-    def _start(self, name: str, *arguments: str) -> str:
+    def start(self, name: str, *arguments: str) -> str:
         output, log = self.directory / f"{name}.out", self.directory / f"{name}.log"
         with output.open("w") as stdout, log.open("a") as stderr:
             command = [os.environ["ALLOT_PROGRAM"], "--log-level=info", *arguments]

@@ -13,14 +13,14 @@ use serde_json::json;
 use super::explanation::{Query, Report};
 use super::metrics::Metrics;
 use super::process::{Leader, Process, Status};
-use super::routes::{Access, Routes};
+use super::routes::{Access, Kind, Routes};
 use super::service::Service;
 use crate::security::Caller;
 
 /// Adds `/health` and `/v1/why`, and `/metrics` unless the framework has its own.
 pub(super) fn add<S: Service>(mut routes: Routes<S>) -> Routes<S> {
     if !routes.has("/metrics") {
-        let rule = (Access::PerObject, S::METRICS, None);
+        let rule = (Access::PerObject, S::METRICS, Kind::Route);
         routes = routes.add("/metrics", rule, get(metrics::<S>));
     }
     routes

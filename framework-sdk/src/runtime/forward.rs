@@ -16,7 +16,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use super::config::Config;
 use super::failure::Failure;
-use crate::security::{ASKED_BY, Door, Kind, Pool};
+use crate::security::{ASKED_BY, Door, Kind, Pool, sigv4};
 
 /// A leader that takes longer to accept a connection is stopped, cut off or gone.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -133,6 +133,12 @@ impl Forwarder {
         let headers = request.headers_mut();
         headers.clone_from(&head.headers);
         self.relay(headers, via.clone());
+        // The signature covers the host that the client addressed.
+        if sigv4::is_signed(head) {
+            let authority = || HeaderValue::try_from(target.authority()?.as_str()).ok();
+            let host = head.headers.get(header::HOST).cloned().or_else(authority);
+            headers.extend(host.map(|host| (header::HOST, host)));
+        }
         // Without it the leader would see this process as the caller.
         let caller = door.asked_by();
         headers.insert(ASKED_BY, caller.unwrap_or(HeaderValue::from_static("")));

@@ -8,7 +8,7 @@
 //! - `storage`: where its records go. `service`: its routes and effects. `basic`: the simplest service.
 //! - `config`, `descriptor`, `running`: how a process starts and stops.
 //! - `leadership`: the election. `driver`: the loop that owns the core. `handle`: the way to it.
-//! - `process`, `routes`, `forward`, `failure`, `builtin`: HTTP.
+//! - `process`, `routes`, `forward`, `failure`, `builtin`: HTTP. `signature`: access keys.
 //! - `metrics`, [`traces`]: monitoring.
 
 mod basic;
@@ -27,6 +27,7 @@ mod process;
 mod routes;
 mod running;
 mod service;
+mod signature;
 mod storage;
 pub mod traces;
 

@@ -17,6 +17,7 @@ use super::failure::Failure;
 use super::forward::{Unanswered, read_body};
 use super::process::{Leader, Location, Process, Status};
 use super::service::Service;
+use super::signature;
 use crate::security::{Door, Object, Peer, Right, refuse_foreign_pages};
 
 /// Who may use a route on a secured cluster.
@@ -47,13 +48,22 @@ pub enum Scope {
     Leader,
 }
 
-/// Which calls of a gRPC method go to the audit log. For HTTP, all but the safe methods do.
+/// Which calls of a gRPC method go to the audit log. For HTTP, all but the safe methods do, except
+/// on a route from [`Routes::call`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audit {
     /// All calls.
     Always,
     /// Denied calls.
     IfDenied,
+}
+
+/// What kind of route it is, which decides how it is audited.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Kind {
+    Route,
+    Call,
+    Rpc(Audit),
 }
 
 type Handlers<S> = MethodRouter<Arc<Process<S>>>;
@@ -71,13 +81,18 @@ struct Rule<S: Service> {
     path: String,
     access: Access,
     scope: Scope,
-    /// Set for a gRPC method.
-    audit: Option<Audit>,
+    kind: Kind,
 }
 
 /// A request's URI before its path was trimmed. Every request has it as an extension.
 #[derive(Debug, Clone)]
 pub struct Target(pub Uri);
+
+impl Target {
+    pub(super) fn of(head: &Parts) -> &Uri {
+        head.extensions.get().map_or(&head.uri, |Self(uri)| uri)
+    }
+}
 
 impl<S: Service> Routes<S> {
     pub(super) fn new(process: Arc<Process<S>>) -> Self {
@@ -90,22 +105,28 @@ impl<S: Service> Routes<S> {
 
     /// Adds a route that the leader answers. Its handlers can extract [`Leader`].
     pub fn route(self, path: &str, access: Access, handlers: Handlers<S>) -> Self {
-        self.add(path, (access, Scope::Leader, None), handlers)
+        self.add(path, (access, Scope::Leader, Kind::Route), handlers)
+    }
+
+    /// Like [`Self::route`], but only denied requests go to the audit log. Use it for frequent
+    /// requests that change no configuration, since every record waits for a master.
+    pub fn call(self, path: &str, access: Access, handlers: Handlers<S>) -> Self {
+        self.add(path, (access, Scope::Leader, Kind::Call), handlers)
     }
 
     /// Adds a route that every process answers itself.
     pub fn local(self, path: &str, access: Access, handlers: Handlers<S>) -> Self {
-        self.add(path, (access, Scope::Process, None), handlers)
+        self.add(path, (access, Scope::Process, Kind::Route), handlers)
     }
 
     /// Adds a gRPC method, such as `/allot.v1.Batch/SubmitJobs`, that the leader answers.
     pub fn rpc(self, path: &str, access: Access, audit: Audit, handlers: Handlers<S>) -> Self {
-        self.add(path, (access, Scope::Leader, Some(audit)), handlers)
+        self.add(path, (access, Scope::Leader, Kind::Rpc(audit)), handlers)
     }
 
     /// Lets the leader answer all other paths.
     pub fn fallback(mut self, access: Access, handlers: Handlers<S>) -> Self {
-        let handlers = self.guarded("", (access, Scope::Leader, None), handlers);
+        let handlers = self.guarded("", (access, Scope::Leader, Kind::Route), handlers);
         let handlers = handlers.with_state::<()>(Arc::clone(&self.process));
         self.router = self.router.fallback_service(handlers);
         self
@@ -118,7 +139,7 @@ impl<S: Service> Routes<S> {
     pub(super) fn add(
         mut self,
         path: &str,
-        rule: (Access, Scope, Option<Audit>),
+        rule: (Access, Scope, Kind),
         handlers: Handlers<S>,
     ) -> Self {
         let handlers = self.guarded(path, rule, handlers);
@@ -130,7 +151,7 @@ impl<S: Service> Routes<S> {
     fn guarded(
         &self,
         path: &str,
-        (access, scope, audit): (Access, Scope, Option<Audit>),
+        (access, scope, kind): (Access, Scope, Kind),
         handlers: Handlers<S>,
     ) -> Handlers<S> {
         let rule = Rule {
@@ -138,7 +159,7 @@ impl<S: Service> Routes<S> {
             path: path.to_owned(),
             access,
             scope,
-            audit,
+            kind,
         };
         handlers.layer(from_fn_with_state(Arc::new(rule), guard::<S>))
     }
@@ -204,6 +225,12 @@ async fn guard<S: Service>(
         return render(Failure::new(StatusCode::UPGRADE_REQUIRED, why));
     }
     let mut door = process.guard.of_headers(Some(&peer), &head.headers);
+    if S::SIGV4
+        && door.is_signed(&head)
+        && let Err(failure) = signature::require_tls(&peer)
+    {
+        return render(failure);
+    }
     let mut leader = None;
     if rule.scope == Scope::Leader {
         match forward(process, &door, &head, &mut body).await {
@@ -214,7 +241,10 @@ async fn guard<S: Service>(
         }
     }
     let (call, is_change) = rule.audited(&head, is_rpc);
-    let response = match rule.authorize(leader, &mut door, &mut head).await {
+    let response = match rule
+        .authorize(leader, &mut door, &mut head, &mut body)
+        .await
+    {
         Ok(()) => next.run(Request::from_parts(head, body)).await,
         Err(failure) => render(failure),
     };
@@ -234,7 +264,7 @@ async fn forward<S: Service>(
     head: &Parts,
     body: &mut Body,
 ) -> Result<Forwarded<S>, Failure> {
-    let target = head.extensions.get().map_or(&head.uri, |Target(uri)| uri);
+    let target = Target::of(head);
     let mut unreached = Vec::new();
     loop {
         let url = match process.locate().await? {
@@ -270,14 +300,15 @@ impl<S: Service> Rule<S> {
             Access::Token => &self.path,
             _ => head.uri.path(),
         };
-        match self.audit {
-            Some(audit) => {
+        match self.kind {
+            Kind::Rpc(audit) => {
                 let method = path.rsplit('.').next().unwrap_or(path);
                 (method.to_owned(), audit == Audit::Always)
             }
             // An unknown method. A declared HTTP route is audited whatever its content type is.
-            None if is_rpc && self.access == Access::Public => (path.to_owned(), false),
-            None => (format!("{} {path}", head.method), !head.method.is_safe()),
+            Kind::Route if is_rpc && self.access == Access::Public => (path.to_owned(), false),
+            Kind::Route => (format!("{} {path}", head.method), !head.method.is_safe()),
+            Kind::Call => (format!("{} {path}", head.method), false),
         }
     }
 
@@ -287,8 +318,13 @@ impl<S: Service> Rule<S> {
         leader: Option<Leader<S>>,
         door: &mut Door,
         head: &mut Parts,
+        body: &mut Body,
     ) -> Result<(), Failure> {
         if let Some(leader) = leader {
+            let is_open = matches!(self.access, Access::Public | Access::Token);
+            if S::SIGV4 && !is_open && door.is_signed(head) {
+                *door = signature::verify(door, head, body, S::BODY_LEN_MAX).await?;
+            }
             *door = S::authenticate(&self.process, &leader.state, head, door.clone())?;
             head.extensions.insert(leader);
         }

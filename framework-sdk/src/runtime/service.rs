@@ -46,6 +46,12 @@ pub trait Service: Sized + Send + Sync + 'static {
     const VIA: &'static str = "allot-via";
     /// The largest request body that a standby forwards: by default, one gRPC message.
     const BODY_LEN_MAX: usize = allotment_proto::MESSAGE_LEN_MAX + 5;
+    /// Whether clients may authenticate with an access key and AWS Signature Version 4.
+    ///
+    /// On the leader's routes the runtime then reads a signed request's body, up to
+    /// [`Self::BODY_LEN_MAX`], and the key's owner is the caller. Handlers of [`Access::Public`] and
+    /// [`Access::Token`] routes call [`Process::verify_signature`] themselves.
+    const SIGV4: bool = false;
 
     /// Declares the routes.
     fn routes(routes: Routes<Self>) -> Routes<Self>;

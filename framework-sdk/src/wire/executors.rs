@@ -64,6 +64,7 @@ pub(crate) fn command(
         arguments,
         user: user.cloned(),
         host_user: None,
+        wrapper: Vec::new(),
     })
 }
 

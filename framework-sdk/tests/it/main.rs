@@ -14,4 +14,5 @@ mod outside;
 mod sandboxes;
 mod scripted;
 mod session;
+mod signatures;
 mod sweep;

@@ -1,18 +1,14 @@
 //! Touching files with the rights of a job's owner.
-//!
-//! The thread that does it becomes that user for as long, so the kernel decides, with access lists,
-//! quotas and network file systems, and nothing can change between a check and the use.
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
 use allotment_proto::allot::JobUser;
-use allotment_security::accounts;
-use nix::unistd::{getegid, geteuid, getgroups};
+use allotment_security::accounts::{self, Account};
+use nix::unistd::geteuid;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
-use rustix::thread::{Gid, Uid, set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 /// The account of this name; `None`: this machine has none, or it is root's.
 pub(crate) fn find(name: &str) -> io::Result<Option<JobUser>> {
@@ -23,22 +19,6 @@ pub(crate) fn find(name: &str) -> io::Result<Option<JobUser>> {
         gid: account.gid,
         groups: account.groups,
     }))
-}
-
-/// What a thread was before; it is that again when this goes.
-struct Before(Gid, Vec<Gid>);
-
-impl Drop for Before {
-    fn drop(&mut self) {
-        let back = set_thread_res_uid(None, Uid::ROOT, None)
-            .and_then(|()| set_thread_res_gid(None, self.0, None))
-            .and_then(|()| set_thread_groups(&self.1));
-        if let Err(error) = back {
-            // It would do the work of others with this user's rights.
-            tracing::error!(%error, "a thread cannot become root again");
-            std::process::abort();
-        }
-    }
 }
 
 /// Does `work` as `user`; `None`: as this process. It must start no thread, which would stay that user.
@@ -55,15 +35,15 @@ pub(crate) fn act_as<T>(
             user.name
         )));
     }
-    let own = getgroups()?
-        .into_iter()
-        .map(|gid| Gid::from_raw(gid.as_raw()));
-    let _before = Before(Gid::from_raw(getegid().as_raw()), own.collect());
-    let groups: Vec<Gid> = user.groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
-    set_thread_groups(&groups)?;
-    set_thread_res_gid(None, Gid::from_raw(user.gid), None)?;
-    set_thread_res_uid(None, Uid::from_raw(user.uid), None)?;
-    work()
+    let account = Account {
+        name: user.name.clone(),
+        uid: user.uid,
+        gid: user.gid,
+        groups: user.groups.clone(),
+        home: String::new(),
+        is_dynamic: false,
+    };
+    accounts::act_as(Some(&account), work)
 }
 
 /// Opens a file as `user`. No pipe is waited for, and `/proc/self/fd` does not lead him to what this

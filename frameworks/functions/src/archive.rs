@@ -3,21 +3,24 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Cursor, Read, Seek};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use zip::write::SimpleFileOptions;
 use zip::{ZipArchive, ZipWriter};
 
+use crate::detect::{Files, runtime_of};
+
 /// The largest archive. Lambda's limit.
 pub const ARCHIVE_LEN_MAX: usize = 50 * 1024 * 1024;
 /// The largest sum of its files. Lambda's limit.
 const UNPACKED_LEN_MAX: u64 = 262_144_000;
 const ENTRIES_MAX: usize = 100_000;
+/// How much source text is searched for a handler.
+const SOURCES_LEN_MAX: u64 = 8 * 1024 * 1024;
 const LINK_LEN_MAX: u64 = 4096;
-/// Directories that change without a change of the code.
-const SKIPPED: [&str; 2] = [".git", "__pycache__"];
+const BYTECODE: &str = "__pycache__";
 
 /// The SHA-256 of an archive, in hex.
 pub fn hash(archive: &[u8]) -> String {
@@ -29,13 +32,15 @@ pub fn hash(archive: &[u8]) -> String {
 pub struct Packer {
     files: BTreeMap<String, (Vec<u8>, bool)>,
     len: u64,
+    omits_bytecode: bool,
 }
 
 impl Packer {
     /// Adds a file with these contents.
-    pub fn add_bytes(&mut self, name: &str, contents: Vec<u8>, is_executable: bool) {
+    fn add_bytes(&mut self, name: &str, contents: Vec<u8>, is_executable: bool) {
         self.len += contents.len() as u64;
-        self.files.insert(name.to_owned(), (contents, is_executable));
+        self.files
+            .insert(name.to_owned(), (contents, is_executable));
     }
 
     /// Adds a file as `name`, or the contents of a directory below `name`, which may then be empty.
@@ -45,8 +50,13 @@ impl Packer {
     /// A file cannot be read, or the files are too large.
     pub fn add_path(&mut self, name: &str, path: &Path) -> anyhow::Result<()> {
         let walk = walkdir::WalkDir::new(path).follow_links(true).into_iter();
+        let skipped: &[&str] = if self.omits_bytecode {
+            &[".git", BYTECODE]
+        } else {
+            &[".git"]
+        };
         let is_wanted = |entry: &walkdir::DirEntry| {
-            entry.depth() == 0 || SKIPPED.iter().all(|skipped| entry.file_name() != *skipped)
+            entry.depth() == 0 || skipped.iter().all(|skipped| entry.file_name() != *skipped)
         };
         for entry in walk.filter_entry(is_wanted) {
             let entry = entry.map_err(|error| anyhow!("cannot read the code: {error}"))?;
@@ -61,8 +71,18 @@ impl Packer {
                  remove files, or use an image"
             );
             let inner = Path::new(name).join(entry.path().strip_prefix(path)?);
-            let inner = inner.to_str().with_context(|| format!("{shown} is not a UTF-8 name"))?;
-            let contents = fs::read(entry.path()).with_context(|| format!("cannot read {shown}"))?;
+            let inner = inner
+                .to_str()
+                .with_context(|| format!("{shown} is not a UTF-8 name"))?;
+            let mut contents =
+                fs::read(entry.path()).with_context(|| format!("cannot read {shown}"))?;
+            let is_bytecode = entry
+                .path()
+                .parent()
+                .is_some_and(|it| it.ends_with(BYTECODE));
+            if is_bytecode && pin_bytecode(entry.path(), &mut contents).is_none() {
+                continue;
+            }
             let is_executable = metadata.permissions().mode() & 0o100 != 0;
             self.add_bytes(inner.trim_end_matches('/'), contents, is_executable);
         }
@@ -76,7 +96,8 @@ impl Packer {
     pub fn finish(self) -> anyhow::Result<Vec<u8>> {
         let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
         // Compression takes longer than sending, so it is used only to stay within the limit.
-        let method = match self.len < ARCHIVE_LEN_MAX as u64 / 2 {
+        let headers: usize = self.files.keys().map(|name| 2 * name.len() + 256).sum();
+        let method = match self.len + (headers as u64) < ARCHIVE_LEN_MAX as u64 {
             true => zip::CompressionMethod::Stored,
             false => zip::CompressionMethod::Deflated,
         };
@@ -94,6 +115,20 @@ impl Packer {
     }
 }
 
+/// Marks Python's bytecode as valid whatever its source's time is (PEP 552), since unpacking changes
+/// that. Compiling boto3 takes a second of each cold start otherwise. `None` if it is out of date.
+fn pin_bytecode(path: &Path, contents: &mut [u8]) -> Option<()> {
+    const UNCHECKED: u8 = 1;
+    let (module, _) = path.file_name()?.to_str()?.split_once('.')?;
+    let source = fs::metadata(path.parent()?.with_file_name(format!("{module}.py"))).ok()?;
+    let (time, len) = (source.mtime().to_le_bytes(), source.len().to_le_bytes());
+    let header = contents.get_mut(4..16)?;
+    (*header == [&[0; 4], &time[..4], &len[..4]].concat()).then(|| {
+        header.fill(0);
+        header[0] = UNCHECKED;
+    })
+}
+
 fn check_len(len: u64) -> anyhow::Result<()> {
     ensure!(
         len <= ARCHIVE_LEN_MAX as u64,
@@ -102,7 +137,8 @@ fn check_len(len: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The archive for a directory, a single source file, or a file named `*.zip` or `*.jar`.
+/// The archive for a directory, a single source file, or a file named `*.zip` or `*.jar`. Any other
+/// executable becomes the `bootstrap`.
 ///
 /// # Errors
 /// It cannot be read, or is too large.
@@ -114,26 +150,46 @@ pub fn pack(path: &Path) -> anyhow::Result<Vec<u8>> {
         check_len(metadata.len())?;
         return fs::read(path).with_context(unreadable);
     }
-    let name = path.file_name().filter(|_| metadata.is_file());
-    let mut packer = Packer::default();
-    packer.add_path(&name.unwrap_or_default().to_string_lossy(), path)?;
-    packer.finish()
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let name = match runtime_of(&name) {
+        _ if metadata.is_dir() => "",
+        None if metadata.permissions().mode() & 0o100 != 0 => "bootstrap",
+        _ => &name,
+    };
+    let attempt = |omits_bytecode| {
+        let mut packer = Packer {
+            omits_bytecode,
+            ..Packer::default()
+        };
+        packer.add_path(name, path)?;
+        packer.finish()
+    };
+    // The code may fit the limits without its bytecode.
+    attempt(false).or_else(|_| attempt(true))
 }
 
-/// Reads an archive completely, and returns the paths of its files.
+/// Reads an archive completely, and returns its files.
 ///
 /// # Errors
 /// It is damaged, too large, or has a path or link that leaves its directory.
-pub fn check(archive: &[u8]) -> anyhow::Result<Vec<PathBuf>> {
-    let mut paths = Vec::new();
+pub fn check(archive: &[u8]) -> anyhow::Result<Files> {
+    let (mut files, mut room) = (Files::new(), SOURCES_LEN_MAX);
     read(Cursor::new(archive), |path, entry| {
-        if let Entry::File(contents, _) = entry {
-            io::copy(contents, &mut io::sink())?;
-            paths.push(path.to_owned());
+        let (name, mut text) = (path.display().to_string(), Vec::new());
+        match entry {
+            Entry::Directory => return Ok(()),
+            Entry::Link(_) => {}
+            Entry::File(contents, _) => {
+                if !name.contains('/') && runtime_of(&name).is_some() {
+                    room -= contents.take(room).read_to_end(&mut text)? as u64;
+                }
+                io::copy(contents, &mut io::sink())?;
+            }
         }
+        files.insert(name, String::from_utf8_lossy(&text).into_owned());
         Ok(())
     })?;
-    Ok(paths)
+    Ok(files)
 }
 
 /// Unpacks an archive into a new directory.
@@ -162,7 +218,7 @@ enum Entry<'a> {
 }
 
 /// `path` without `.` and `..`, unless it is absolute or leaves its directory.
-pub(crate) fn enclosed(path: &Path) -> Option<PathBuf> {
+pub fn enclosed(path: &Path) -> Option<PathBuf> {
     let mut clean = PathBuf::new();
     for component in path.components() {
         match component {
@@ -181,7 +237,10 @@ fn read(
     mut visit: impl FnMut(&Path, Entry<'_>) -> io::Result<()>,
 ) -> anyhow::Result<()> {
     let mut zip = ZipArchive::new(archive)?;
-    ensure!(zip.len() <= ENTRIES_MAX, "it has more than {ENTRIES_MAX} entries");
+    ensure!(
+        zip.len() <= ENTRIES_MAX,
+        "it has more than {ENTRIES_MAX} entries"
+    );
     let mut room = UNPACKED_LEN_MAX;
     // Whether each known path is a directory.
     let mut known: BTreeMap<PathBuf, bool> = BTreeMap::new();
@@ -189,7 +248,8 @@ fn read(
         let mut entry = zip.by_index(index)?;
         // Some Windows tools separate with backslashes.
         let name = entry.name()?.replace('\\', "/");
-        let path = enclosed(Path::new(&name)).filter(|_| name.len() <= 1024 && !name.contains('\0'));
+        let path =
+            enclosed(Path::new(&name)).filter(|_| name.len() <= 1024 && !name.contains('\0'));
         let path = path.with_context(|| format!("the entry {name:?} leaves its directory"))?;
         let is_directory = name.ends_with('/') || path.as_os_str().is_empty();
         for (depth, place) in path.ancestors().enumerate() {
@@ -197,7 +257,10 @@ fn read(
             match known.insert(place.to_owned(), wanted) {
                 Some(true) if wanted => break,
                 Some(_) => bail!("the entry {name:?} conflicts with another one"),
-                None => ensure!(known.len() <= 2 * ENTRIES_MAX, "it has too many directories"),
+                None => ensure!(
+                    known.len() <= 2 * ENTRIES_MAX,
+                    "it has too many directories"
+                ),
             }
         }
         let len = entry.size();
@@ -209,15 +272,25 @@ fn read(
         } else if entry.is_symlink() {
             let target = io::read_to_string(entry.take(LINK_LEN_MAX))?;
             let stays = enclosed(&path.with_file_name(&target)).is_some();
-            ensure!(stays, "the link {name:?} to {target:?} leaves its directory");
+            ensure!(
+                stays,
+                "the link {name:?} to {target:?} leaves its directory"
+            );
             visit(&path, Entry::Link(Path::new(&target)))
         } else {
             // Archives from Windows have no execute permissions.
             let is_executable = entry.unix_mode().is_some_and(|mode| mode & 0o111 != 0);
-            let mode = if is_executable || name == "bootstrap" { 0o755 } else { 0o644 };
+            let mode = if is_executable || name == "bootstrap" {
+                0o755
+            } else {
+                0o644
+            };
             let mut contents = (&mut entry).take(len + 1);
             let visited = visit(&path, Entry::File(&mut contents, mode));
-            ensure!(contents.limit() > 0, "the entry {name:?} is larger than it declares");
+            ensure!(
+                contents.limit() > 0,
+                "the entry {name:?} is larger than it declares"
+            );
             visited
         };
         visited.with_context(|| format!("cannot read the entry {name:?}"))?;
@@ -234,7 +307,8 @@ mod tests {
     /// Entries are files, or links written as `name -> target`.
     fn zipped(entries: &[&str]) -> Vec<u8> {
         let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
-        let options = SimpleFileOptions::default().compression_method(zip::CompressionMethod::Stored);
+        let options =
+            SimpleFileOptions::default().compression_method(zip::CompressionMethod::Stored);
         for entry in entries {
             match entry.split_once(" -> ") {
                 Some((name, target)) => zip.add_symlink(name, target, options).unwrap(),
@@ -262,7 +336,7 @@ mod tests {
             assert!(error.contains(cause), "{entries:?}: {error}");
         }
         let mut archive = zipped(&["lib\\a.py", "b -> lib/a.py"]);
-        assert_eq!(check(&archive).unwrap(), [Path::new("lib/a.py")]);
+        assert!(check(&archive).unwrap().keys().eq(["b", "lib/a.py"]));
         let at = archive.windows(8).position(|it| it == b"contents").unwrap();
         archive[at] ^= 1;
         assert!(check(&archive).is_err());

@@ -1,6 +1,7 @@
 //! What users define, and what they see of it: the bodies of `/v1/functions`.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use allotment_framework_sdk::Role;
 use serde::{Deserialize, Serialize};
@@ -56,6 +57,8 @@ pub struct Definition {
     pub timeout_secs: u32,
     /// Environment variables.
     pub environment: BTreeMap<String, String>,
+    /// Workers without an image use the agent's `/tmp`, instead of a private one.
+    pub host_tmp: bool,
     /// The most workers at a time: Lambda's reserved concurrency.
     pub workers_max: Option<u32>,
     /// How often a failed asynchronous event is repeated.
@@ -110,6 +113,7 @@ impl Default for Definition {
             cpus: None,
             timeout_secs: 3,
             environment: BTreeMap::new(),
+            host_tmp: false,
             workers_max: None,
             retries: 2,
             retry_delay_secs: 60,
@@ -196,6 +200,12 @@ impl Definition {
         self.cpus.unwrap_or_else(|| by_memory.max(DEFAULT_CPUS_MIN))
     }
 
+    /// Whether a private `/tmp` would hide files that the function is meant to use.
+    pub(crate) fn needs_host_tmp(&self) -> bool {
+        let is_in_tmp = |it: &Trigger| matches!(it, Trigger::Directory { path, .. } if Path::new(path).starts_with("/tmp"));
+        self.host_tmp || self.runtime == COMMAND_RUNTIME || self.triggers.iter().any(is_in_tmp)
+    }
+
     /// Checks everything that does not depend on the cluster.
     ///
     /// # Errors
@@ -216,12 +226,16 @@ impl Definition {
         self.check_environment()?;
         if self.triggers.len() > TRIGGERS_MAX {
             let n = self.triggers.len();
-            return Err(format!("{n} triggers are too many: use at most {TRIGGERS_MAX}"));
+            return Err(format!(
+                "{n} triggers are too many: use at most {TRIGGERS_MAX}"
+            ));
         }
         for (at, trigger) in self.triggers.iter().enumerate() {
             trigger.validate(&self.environment)?;
             if self.triggers[..at].contains(trigger) {
-                return Err(format!("the trigger `{trigger}` is given twice; remove one"));
+                return Err(format!(
+                    "the trigger `{trigger}` is given twice; remove one"
+                ));
             }
         }
         Ok(())
@@ -243,11 +257,13 @@ impl Definition {
                 Err("the handler contains a NUL character; remove it".into())
             }
             Code::Image { name, .. } if name.is_empty() || name.contains(char::is_whitespace) => {
-                Err(format!("invalid image name {name:?}: use REGISTRY/NAME:TAG"))
+                Err(format!(
+                    "invalid image name {name:?}: use REGISTRY/NAME:TAG"
+                ))
             }
-            Code::Image { .. } if !self.runtime.is_empty() || !self.handler.is_empty() => Err(
-                "an image takes no runtime or handler; give the handler as its command".into(),
-            ),
+            Code::Image { .. } if !self.runtime.is_empty() || !self.handler.is_empty() => {
+                Err("an image takes no runtime or handler; give the handler as its command".into())
+            }
             Code::Zip(_) | Code::Image { .. } => Ok(()),
         }
     }
@@ -263,7 +279,9 @@ impl Definition {
                 ));
             }
             if RESERVED.contains(&name.as_str()) {
-                return Err(format!("the environment variable {name} is reserved; remove it"));
+                return Err(format!(
+                    "the environment variable {name} is reserved; remove it"
+                ));
             }
             len += name.len() + value.len();
         }

@@ -1,6 +1,24 @@
-//! Functions.
+//! Functions with AWS Lambda's APIs, and parallel map, on warm workers.
+//!
+//! A worker is a task, and a call is not: a warm call touches neither the master nor the disk.
+//!
+//! - [`definition`], [`trigger`], [`schedule`], [`runtimes`], [`archive`], [`detect`]: what users define.
+//! - `core`: all decisions. `gateway`: HTTP requests as events. Both are pure.
+//! - `edge`: the routes and the data directory. `s3`: the listings of buckets.
+//! - [`worker`]: the program in each task. [`map`]: the client of a map. [`link`]: their streams.
 
 pub mod archive;
+mod core;
 pub mod definition;
+pub mod detect;
+mod edge;
+mod gateway;
+pub mod link;
+pub mod map;
+pub mod runtimes;
+mod s3;
 pub mod schedule;
 pub mod trigger;
+pub mod worker;
+
+pub use edge::{Config, DESCRIPTOR, IDLE_TIMEOUT, LogPage, PORT, start};

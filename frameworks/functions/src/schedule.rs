@@ -62,7 +62,9 @@ fn rate(text: &str) -> Option<Schedule> {
         _ => return None,
     };
     let number = number.parse::<u16>().ok().filter(|number| *number > 0)?;
-    Some(Schedule::Rate(Duration::from_secs(u64::from(number) * secs)))
+    Some(Schedule::Rate(Duration::from_secs(
+        u64::from(number) * secs,
+    )))
 }
 
 fn cron(text: &str) -> Result<Schedule, String> {
@@ -81,7 +83,9 @@ fn cron(text: &str) -> Result<Schedule, String> {
         .sloppy_ranges(true)
         .build();
     let parsed = parser.parse(&format!("0 {text}"));
-    parsed.map(|cron| Schedule::Cron(Box::new(cron))).map_err(|error| error.to_string())
+    parsed
+        .map(|cron| Schedule::Cron(Box::new(cron)))
+        .map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -109,7 +113,12 @@ mod tests {
             let schedule = Schedule::parse(expression).unwrap();
             assert_eq!(schedule.next(last, now), Some(at(next)), "{expression}");
         }
-        for wrong in ["*/5 * * * *", "cron(0 8 * * *)", "cron(0 8 * * * *)", "rate(0 days)"] {
+        for wrong in [
+            "*/5 * * * *",
+            "cron(0 8 * * *)",
+            "cron(0 8 * * * *)",
+            "rate(0 days)",
+        ] {
             assert!(Schedule::parse(wrong).unwrap_err().contains(wrong));
         }
     }

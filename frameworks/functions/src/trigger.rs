@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::definition::check_name;
 use crate::schedule::Schedule;
 
-const METHODS: [&str; 8] = ["ANY", "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
+const METHODS: [&str; 8] = [
+    "ANY", "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS",
+];
 
 /// One source of calls.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -87,13 +89,18 @@ impl Http {
     fn validate(&self) -> Result<(), String> {
         self.api.as_deref().map_or(Ok(()), check_name)?;
         if let Some(method) = self.method.as_deref().filter(|it| !METHODS.contains(it)) {
-            return Err(format!("invalid method {method:?}: use {}", METHODS.join(", ")));
+            return Err(format!(
+                "invalid method {method:?}: use {}",
+                METHODS.join(", ")
+            ));
         }
         let Some(path) = &self.path else {
             return Ok(());
         };
         let is_valid = |segment: &str| {
-            let name = segment.strip_prefix('{').and_then(|it| it.strip_suffix('}'));
+            let name = segment
+                .strip_prefix('{')
+                .and_then(|it| it.strip_suffix('}'));
             !name.unwrap_or(segment).contains(['{', '}', '?', '#']) && name != Some("")
         };
         let is_greedy_last = path.find("+}").is_none_or(|at| at + 2 == path.len());
@@ -117,9 +124,9 @@ impl Trigger {
                     .map(drop)
                     .map_err(|error| format!("the input of {expression} is not JSON: {error}"))
             }
-            Self::Directory { path, .. } if !path.starts_with('/') => {
-                Err(format!("the directory {path:?} is relative; use an absolute path"))
-            }
+            Self::Directory { path, .. } if !path.starts_with('/') => Err(format!(
+                "the directory {path:?} is relative; use an absolute path"
+            )),
             Self::Directory { .. } => Ok(()),
             Self::S3 { bucket, .. } => {
                 let is_allowed = |c| matches!(c, 'a'..='z' | '0'..='9' | '.' | '-');
@@ -150,7 +157,12 @@ impl fmt::Display for Trigger {
             }
             Self::Schedule { expression, .. } => f.write_str(expression),
             Self::Directory { path, suffix } => write!(f, "{path}/*{suffix}"),
-            Self::S3 { bucket, prefix, suffix, removed } => {
+            Self::S3 {
+                bucket,
+                prefix,
+                suffix,
+                removed,
+            } => {
                 let change = if *removed { " removed" } else { "" };
                 write!(f, "s3://{bucket}/{prefix}*{suffix}{change}")
             }

@@ -379,6 +379,7 @@ impl Access {
         self.table
             .tokens
             .retain(|token| token.name.as_ref() != Some(&name));
+        self.table.access_keys.retain(|key| key.view.owner != name);
         let was_there = self.table.principals.len() < before;
         self.keep_an_administrator()?;
         if is_group && !was_there {

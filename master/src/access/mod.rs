@@ -4,6 +4,7 @@
 //! - [`rotation`]: the holders of certificates of an old CA.
 //! - [`oidc`]: OpenID providers and login sessions. [`jwt`], `signatures`: their tokens.
 //! - `teams`: teams and their members. `machines`: the agents of pools.
+//! - [`keys`]: access keys for AWS clients.
 //!
 //! Pure: random numbers, the time and whether a password is right come from outside. The table is
 //! one value of the store, in a namespace that frameworks cannot reach, so that masters of earlier
@@ -11,6 +12,7 @@
 
 pub mod change;
 pub mod jwt;
+pub mod keys;
 mod machines;
 pub mod oidc;
 pub mod rotation;
@@ -286,7 +288,7 @@ impl Access {
 
     /// Keeps a user from claiming the namespace of a framework that has not started yet.
     fn is_reserved_for_another(&self, caller: &Caller, namespace: &str) -> bool {
-        let is_known = ["services", "batch", "spark", "pools"].contains(&namespace)
+        let is_known = ["services", "batch", "spark", "pools", "functions"].contains(&namespace)
             || self.principal(namespace).is_some();
         is_known
             && caller.name() != Some(namespace)

@@ -16,7 +16,7 @@ use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, getppid, sethostname};
 
-use super::super::isolators::{Mounts, UserNamespace};
+use super::super::isolators::{Mounts, UserNamespace, take_again};
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::messages;
 use super::super::protocol::messages::Launch;
@@ -146,6 +146,10 @@ impl Init {
         };
         let failed = |errno| (Stage::UserNamespace, errno);
         namespace.enter().map_err(failed)?;
+        if let Some(wrapper) = self.task.wrapper() {
+            let protected = wrapper.protect(take_again);
+            protected.map_err(|errno| (Stage::Wrapper, errno))?;
+        }
         if let Some(mounts) = &mut self.mounts {
             mounts.take_inside()?;
         }

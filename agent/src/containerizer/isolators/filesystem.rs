@@ -123,7 +123,7 @@ impl Isolate for Filesystem {
             }
         } else {
             spec.hardening.sys_read_only = is_root;
-            if self.own_tmp {
+            if self.own_tmp || asked.is_some_and(|c| c.prefers_private_tmp) {
                 mounts.tmp = Some(own_tmp(launch)?);
             }
         }

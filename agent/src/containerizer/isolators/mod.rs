@@ -74,6 +74,7 @@ use cgroups::{Cgroups, Group};
 use controller::Setting;
 pub(super) use filesystem::{Shape, see_own_processes};
 pub(super) use id_mapped::user_namespace_of;
+pub(super) use root::take_again;
 use rootless::Rootless;
 pub(super) use rootless::UserNamespace;
 pub(super) use spec::{IsolationSpec, Mounts};

@@ -389,7 +389,7 @@ fn restricted(tree: OwnedFd, refuses: Option<Refuses>) -> Result<OwnedFd, Errno>
 ///
 /// # Errors
 /// The kernel's reason.
-pub(super) fn take_again(opened: &OwnedFd) -> Result<OwnedFd, Errno> {
+pub(in super::super) fn take_again(opened: &OwnedFd) -> Result<OwnedFd, Errno> {
     let path = fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd())).map_err(number)?;
     let mut how = OpenOptions::new();
     let place = how.read(true).custom_flags(nix::libc::O_PATH).open(path);

@@ -124,6 +124,8 @@ pub(super) struct Launcher {
     pub(super) by_pid: BTreeMap<i32, u64>,
     /// Inits without a container.
     pub(super) idle: Idle,
+    /// Opened before the launcher leaves the mount namespace that its executable belongs to.
+    pub(super) own_program: nix::Result<sys::OwnProgram>,
     /// Containers whose ends the agent has not written down yet.
     pub(super) unreleased: Unreleased,
     /// Groups whose removal the kernel refused for the moment.
@@ -200,6 +202,7 @@ impl Launcher {
             by_uuid: BTreeMap::new(),
             by_pid: BTreeMap::new(),
             idle: Idle::default(),
+            own_program: sys::OwnProgram::open(),
             unreleased: BTreeMap::new(),
             leftover_groups: Vec::new(),
         })

@@ -50,6 +50,7 @@ impl Kind {
         let own = launch.network
             || launch.hostname.is_some()
             || launch.n_shared > 0
+            || !launch.wrapper().is_empty()
             || launch.stop_signal > 0
             || launch.rootless.is_some();
         if terminal.is_some() || launch.pod.is_some() || own {

@@ -2,6 +2,7 @@
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use nix::errno::Errno;
 use nix::sched::CloneFlags;
 use nix::unistd::{Pid, getpid};
 
@@ -10,9 +11,9 @@ use super::super::isolators::cgroups::Group;
 use super::super::isolators::{IsolationSpec, Mounts};
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::messages::{Launch, Next};
-use super::super::protocol::plan::{Program, startup, task_plan};
+use super::super::protocol::plan::{Program, startup, task_plan, wrap, wrapper_failure};
 use super::super::sys;
-use super::super::sys::{Entrance, Fork};
+use super::super::sys::{Entrance, Fork, Wrapper};
 use super::Launcher;
 use super::container::{Container, MemoryWatch};
 use super::exec::fork_beside;
@@ -135,6 +136,11 @@ impl Launcher {
         }
     }
 
+    fn wrapper(&self, launch: &Launch) -> Result<Wrapper, Errno> {
+        let program = self.own_program.as_ref().map_err(|errno| *errno)?;
+        program.wrapper(launch.root.is_some())
+    }
+
     fn begin_behind(
         &mut self,
         launch: &Launch,
@@ -161,7 +167,7 @@ impl Launcher {
             None => Vec::new(),
         };
         let opened: Vec<_> = entrances.iter().filter_map(Entrance::descriptor).collect();
-        let task = task_plan(
+        let mut task = task_plan(
             launch,
             entrances,
             self.open_files,
@@ -170,6 +176,10 @@ impl Launcher {
         )?
         .starting_with(startup)
         .entering(isolation.id_mapped);
+        if !launch.wrapper().is_empty() {
+            let wrapper = self.wrapper(launch).map_err(wrapper_failure)?;
+            task = wrap(task, launch, wrapper)?;
+        }
         if let Some(kind) = follows
             && let Some(lock) = &self.lock
         {

@@ -199,6 +199,11 @@ impl Launch {
         self.root.is_some() || self.directory.starts_with(SANDBOX.as_bytes())
     }
 
+    /// The arguments of its wrapper; empty if it has none.
+    pub(in super::super) fn wrapper(&self) -> &[String] {
+        self.confinement.as_ref().map_or(&[], |c| &c.wrapper)
+    }
+
     /// Whether it shares the host's PID namespace.
     pub(in super::super) fn has_host_pid(&self) -> bool {
         self.confinement.as_ref().is_some_and(|c| c.host_pid)

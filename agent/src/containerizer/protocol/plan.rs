@@ -4,7 +4,9 @@ use std::ffi::CString;
 
 use nix::errno::Errno;
 
-use super::super::sys::{Credentials, Entrance, Hardening, Stage, Startup, TaskPlan, WindowSize};
+use super::super::sys::{
+    Credentials, Entrance, Hardening, Stage, Startup, TaskPlan, WindowSize, Wrapper,
+};
 use super::messages::Launch;
 use crate::core::confinement::Terminal;
 use crate::core::image::SANDBOX;
@@ -18,14 +20,6 @@ pub(in super::super) fn task_plan(
     mut hardening: Hardening,
 ) -> Result<TaskPlan, String> {
     hardening.cgroup_namespace = launch.is_in_image();
-    let text = |what: &str, bytes: &[u8]| {
-        CString::new(bytes).map_err(|_| format!("{what} contains a NUL byte; remove it"))
-    };
-    let texts = |what: &str, list: &[String]| -> Result<Vec<CString>, String> {
-        list.iter()
-            .map(|item| text(what, item.as_bytes()))
-            .collect()
-    };
     let path = launch
         .env
         .iter()
@@ -70,6 +64,39 @@ pub(in super::super) fn task_plan(
         hardening,
     )
     .reading(input(launch)?))
+}
+
+fn text(what: &str, bytes: &[u8]) -> Result<CString, String> {
+    CString::new(bytes).map_err(|_| format!("{what} contains a NUL byte; remove it"))
+}
+
+fn texts(what: &str, list: &[String]) -> Result<Vec<CString>, String> {
+    list.iter()
+        .map(|item| text(what, item.as_bytes()))
+        .collect()
+}
+
+/// Puts the wrapper in front of the container's main program. Further programs in it have none.
+pub(in super::super) fn wrap(
+    task: TaskPlan,
+    launch: &Launch,
+    wrapper: Wrapper,
+) -> Result<TaskPlan, String> {
+    let mut argv = wrapper.command();
+    argv.extend_from_slice(launch.wrapper());
+    argv.push(launch.program.clone());
+    argv.extend(launch.argv.iter().skip(1).cloned());
+    let env = texts("an environment variable", &wrapper.environment(&launch.env))?;
+    Ok(task.wrapped(wrapper, texts("an argument", &argv)?, env))
+}
+
+/// Why a task's wrapper could not be started.
+pub(in super::super) fn wrapper_failure(errno: Errno) -> String {
+    format!(
+        "cannot run the agent's own program as the task's wrapper: {}; let all users read and \
+         execute it (chmod 755), and keep it off file systems that are mounted noexec",
+        errno.desc()
+    )
 }
 
 /// The steps before the container's main program. Further programs in it have none.
@@ -210,6 +237,7 @@ pub(in super::super) fn failure_message(program: &Program, stage: i32, errno: i3
             "cannot mount the image directory: {why}; it must be readable by the task's host user, \
              on a file system that overlayfs supports, and must not contain the agent's work directory"
         ),
+        Some(Stage::Wrapper) => wrapper_failure(errno),
         Some(Stage::Network) => format!("cannot enter the container's network: {why}"),
         Some(Stage::WorkingDir) => {
             format!("cannot start {program:?} in its working directory: {why}")

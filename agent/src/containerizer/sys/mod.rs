@@ -2,6 +2,7 @@
 //! in `spawn`, which starts a task, `harden`, which takes powers from it, `mounts` and `pidfd`.
 //! `terminal`: pseudo terminals. `fs_user`: file access as another user. `image_path`: an
 //! image opened as its user. `startup`: redirections and other steps before a task's program.
+//! `wrapper`: this program as the first one of a task.
 //!
 //! What makes the blocks sound is said beside each. Two facts hold for all of them: the launcher
 //! and every container init have exactly one thread, so no lock can be held by somebody else at
@@ -26,6 +27,7 @@ mod pidfd;
 mod spawn;
 mod startup;
 mod terminal;
+mod wrapper;
 
 pub(super) use fs_user::with_file_owner;
 pub(crate) use fs_user::with_fs_user;
@@ -40,6 +42,8 @@ pub(super) use spawn::{ChildStack, Credentials, Entrance, Stage, Streams, TaskPl
 pub(super) use startup::Startup;
 pub(crate) use terminal::WindowSize;
 pub(super) use terminal::{is_terminal, open_terminal, program_side, resize_terminal};
+pub use wrapper::restore_wrapped_task;
+pub(super) use wrapper::{OwnProgram, Wrapper};
 
 /// Takes ownership of a descriptor that this process was started with.
 ///

@@ -12,6 +12,7 @@ use super::exit_now;
 use super::harden;
 use super::harden::Hardening;
 use super::startup::{self, Memory, Startup};
+use super::wrapper::Wrapper;
 
 /// At which step the start of a task failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +44,7 @@ pub(in super::super) enum Stage {
     Sysctl,
     Hook,
     ImageDirectory,
+    Wrapper,
 }
 
 impl Stage {
@@ -75,6 +77,7 @@ impl Stage {
             Self::Sysctl,
             Self::Hook,
             Self::ImageDirectory,
+            Self::Wrapper,
         ]
         .into_iter()
         .find(|stage| *stage as i32 == number)
@@ -145,6 +148,8 @@ pub(in super::super) struct TaskPlan {
     /// No link is followed on the way to `directory`.
     refuses_links: bool,
     startup: Option<Box<Startup>>,
+    /// Executed instead of `programs`.
+    wrapper: Option<Wrapper>,
 }
 
 /// A list of C strings as the kernel wants it: pointers with a null at the end.
@@ -185,6 +190,7 @@ impl TaskPlan {
             user_namespace: None,
             refuses_links: false,
             startup: None,
+            wrapper: None,
         }
     }
 
@@ -196,6 +202,26 @@ impl TaskPlan {
     /// The same with steps before its program.
     pub(in super::super) fn starting_with(self, startup: Option<Box<Startup>>) -> Self {
         Self { startup, ..self }
+    }
+
+    /// The same with a wrapper, whose arguments and environment replace the task's.
+    pub(in super::super) fn wrapped(
+        self,
+        wrapper: Wrapper,
+        argv: Vec<CString>,
+        env: Vec<CString>,
+    ) -> Self {
+        Self {
+            wrapper: Some(wrapper),
+            argv,
+            env,
+            ..self
+        }
+    }
+
+    /// Its wrapper, until it runs.
+    pub(in super::super) const fn wrapper(&self) -> Option<&Wrapper> {
+        self.wrapper.as_ref()
     }
 
     /// The same with the container's user namespace.
@@ -232,12 +258,16 @@ impl TaskPlan {
     /// Descriptors that have to stay open until it is started.
     pub(in super::super) fn descriptors(&self) -> impl Iterator<Item = c_int> {
         let cgroups = self.cgroups.iter().filter_map(Entrance::descriptor);
-        cgroups.chain(self.user_namespace.iter().map(AsRawFd::as_raw_fd))
+        let wrapper = self.wrapper.iter().flat_map(Wrapper::descriptors);
+        cgroups
+            .chain(wrapper)
+            .chain(self.user_namespace.iter().map(AsRawFd::as_raw_fd))
     }
 
-    /// Closes the files of its cgroups, once it runs.
+    /// Closes the files of its cgroups and its wrapper, once it runs.
     pub(in super::super) fn close_entrances(&mut self) {
         self.cgroups = Vec::new();
+        self.wrapper = None;
     }
 
     /// The paths that are tried, in order.
@@ -498,6 +528,13 @@ fn become_task(handover: &Handover<'_>) -> Stage {
         && (harden::forbid_new_privileges().is_err() || matches!(install_filter(), Some(Err(_))))
     {
         return Stage::Seccomp;
+    }
+    if let Some(wrapper) = &plan.wrapper {
+        unsafe { wrapper.execute(handover.argv.as_ptr().cast(), handover.env.as_ptr().cast()) };
+        return match Errno::last() {
+            Errno::E2BIG => Stage::Exec,
+            _ => Stage::Wrapper,
+        };
     }
     if let Some(startup) = &plan.startup {
         start_up(handover, startup);

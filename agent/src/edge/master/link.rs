@@ -222,9 +222,14 @@ async fn run(
         }
         if let Some(Said::Register(register)) = &mut message.message {
             register.host = Some(Box::new(host.borrow().clone()));
-            register.agent.features = [Feature::Startup, Feature::ResizeVolume, Feature::Groups]
-                .map(Into::into)
-                .into();
+            register.agent.features = [
+                Feature::Startup,
+                Feature::ResizeVolume,
+                Feature::Groups,
+                Feature::Wrapper,
+            ]
+            .map(Into::into)
+            .into();
             if let Some(url) = &relay_url {
                 relay::advertise(url, register);
             }

@@ -1,9 +1,8 @@
 //! Posts traces to a collector: OTLP over HTTP or HTTPS, in JSON. What it does not take is dropped.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use crate::security::Pool;
+use crate::security::web_client;
 use http::{HeaderName, HeaderValue, Request, Uri};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
@@ -57,15 +56,6 @@ fn head(endpoint: &str) -> Result<Request<()>, String> {
     request.body(()).map_err(|why| why.to_string())
 }
 
-fn tls() -> Result<rustls::ClientConfig, rustls::Error> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider);
-    let config = config.with_safe_default_protocol_versions()?;
-    Ok(config.with_root_certificates(roots).with_no_client_auth())
-}
-
 /// Where to put traces; `None`: the environment asks for none.
 pub(super) fn start(
     service: &str,
@@ -79,7 +69,7 @@ pub(super) fn start(
         return Ok(None);
     };
     let head = head(&endpoint)?;
-    let client = Pool::of_web(tls().map_err(|why| why.to_string())?);
+    let client = web_client()?;
     let mut resource =
         std::collections::BTreeMap::from([("service.name".to_owned(), service.to_owned())]);
     resource.extend(pairs("RESOURCE_ATTRIBUTES"));

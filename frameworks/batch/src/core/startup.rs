@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use allotment_framework_sdk::api::ContainerInfo;
-use allotment_framework_sdk::{AttributeValue, Command, Offer};
+use allotment_framework_sdk::{Command, Offer};
 use allotment_proto::allot::Startup;
 use allotment_proto::allot::startup::{File, Link, Output};
 use allotment_proto::features;
@@ -19,11 +19,7 @@ const RUNNING_DELAY_MS: u32 = 25;
 
 /// Whether the agent of `offer` can start `program` exactly as the shell would.
 pub(super) fn is_possible(offer: &Offer, program: &Program) -> bool {
-    let is_offered = offer.attributes.iter().any(|attribute| {
-        matches!(&attribute.value, AttributeValue::Text(text)
-            if &*attribute.name == features::ATTRIBUTE
-                && text.split(' ').any(|word| word == features::STARTUP))
-    });
+    let is_offered = offer.has_feature(features::STARTUP);
     // The shell's `cd` resolves `..` before symbolic links, and the kernel after them.
     let is_plain =
         |path: &Path| path.is_absolute() && path.components().all(|c| c != Component::ParentDir);

@@ -73,6 +73,8 @@ fn needs(path: &str) -> (Needs, bool) {
         ("Access", "Renew") => (Needs::Known, false),
         ("Access", "Identify" | "RecordAudit") => (Needs::Known, false),
         ("Access", "List" | "ReadAudit") => (Needs::Everywhere(Right::Administer), false),
+        ("Access", "ListAccessKeys") => (Needs::Somewhere(Right::View), false),
+        ("Access", "CreateAccessKey" | "DeleteAccessKey") => (Needs::Somewhere(Right::View), true),
         ("Secrets", "List") => (Needs::Somewhere(Right::View), false),
         ("Secrets", "Get") => (Needs::Somewhere(Right::Run), false),
         ("Secrets", "Put" | "Delete") => (Needs::Somewhere(Right::Run), true),

@@ -6,8 +6,9 @@
 //!   the way into the registry. `audit`: the log. `vouchers`: how the page asks others for a visitor.
 //! - `call`: one request and its caller. `secrets`: the Secrets service. `references`: secrets in tasks.
 //! - `providers`: OpenID discovery and keys. `login`: the OAuth flows. `sign_in`: their web pages.
-//! - `provisioning`: the calls of the controller of agent pools.
+//! - `provisioning`: the calls of the controller of agent pools. `access_keys`: keys for AWS clients.
 
+mod access_keys;
 pub(super) mod audit;
 mod call;
 pub(super) mod gate;

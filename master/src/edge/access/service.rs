@@ -206,12 +206,17 @@ impl AccessService {
     /// The caller for whoever serves him, and the task that he wants something of.
     async fn identified(
         &self,
+        asker: &Certified,
         request: &allot::IdentifyRequest,
     ) -> Result<allot::CallerView, Status> {
         let published = self.security.published();
         let access = &published.access;
-        let caller = match (&request.kind, &request.name, &request.authorization) {
-            (Some(kind), Some(name), _) => {
+        let signer = request.signing.as_ref();
+        let signer = signer.map(|scope| self.signer(access, asker, scope));
+        let (signer, signing_key) = signer.transpose()?.unzip();
+        let caller = match (signer, &request.kind, &request.name, &request.authorization) {
+            (Some(owner), ..) => Ok(owner),
+            (_, Some(kind), Some(name), _) => {
                 let identity = Identity {
                     cluster: String::new(),
                     kind: kind.parse().map_err(Status::invalid_argument)?,
@@ -219,7 +224,7 @@ impl AccessService {
                 };
                 access.certified(&identity)
             }
-            (_, _, Some(said)) => {
+            (.., Some(said)) => {
                 let from = request.address.as_deref().unwrap_or_default();
                 self.security.said(access, said, from).await
             }
@@ -227,6 +232,7 @@ impl AccessService {
         };
         let caller = caller.map_err(|why| Status::unauthenticated(why.to_string()))?;
         let mut view = shown(&caller);
+        view.signing_key = signing_key.flatten();
         if let Some(framework) = &request.framework_id {
             let (task, principal) = self.task(framework, request.task_id.as_deref()).await?;
             view.own = Some(principal.is_some() && principal.as_deref() == caller.name());
@@ -477,9 +483,9 @@ impl AccessApi for AccessService {
     ) -> Result<Response<Self::IdentifyStream>, Status> {
         self.core.open()?;
         self.component(&request)?;
-        let asker = peer(&request).map(|peer| peer.certified.clone());
+        let asker = peer(&request)?.certified.clone();
         let mut request = request.into_inner();
-        if let Ok(Certified::Somebody(asker)) = asker {
+        if let Certified::Somebody(asker) = &asker {
             request = self
                 .security
                 .vouchers
@@ -488,7 +494,7 @@ impl AccessApi for AccessService {
         // Before the first answer, so that a change during it is not missed.
         let mut sees = self.security.table.clone();
         sees.mark_unchanged();
-        let first = self.identified(&request).await?;
+        let first = self.identified(&asker, &request).await?;
         let (news, stream) = mpsc::channel(NEWS_MAX);
         let service = self.clone();
         tokio::spawn(async move {
@@ -505,7 +511,7 @@ impl AccessApi for AccessService {
                         return;
                     },
                 }
-                let now = service.identified(&request).await;
+                let now = service.identified(&asker, &request).await;
                 let is_over = now.is_err();
                 if now.as_ref().is_ok_and(|now| *now == last) {
                     continue;
@@ -574,6 +580,34 @@ impl AccessApi for AccessService {
         let records =
             records.map_err(|error| Status::internal(format!("cannot read audit.log: {error}")))?;
         Ok(Response::new(allot::AuditRecords { records }))
+    }
+
+    async fn create_access_key(
+        &self,
+        request: Request<allot::CreateAccessKeyRequest>,
+    ) -> Result<Response<allot::CreatedAccessKey>, Status> {
+        let (call, shown) = (Call::of(&request), peer(&request)?.certified.clone());
+        let created = self.create_key(&call, &shown, request.into_inner().owner);
+        created.await.map(Response::new)
+    }
+
+    async fn list_access_keys(
+        &self,
+        request: Request<allot::ListAccessKeysRequest>,
+    ) -> Result<Response<allot::ListAccessKeysResponse>, Status> {
+        self.core.open()?;
+        let access = &self.security.published().access;
+        let keys = access.access_keys(&Call::of(&request).caller);
+        Ok(Response::new(allot::ListAccessKeysResponse { keys }))
+    }
+
+    async fn delete_access_key(
+        &self,
+        request: Request<allot::DeleteAccessKeyRequest>,
+    ) -> Result<Response<allot::AccessKeyView>, Status> {
+        let call = Call::of(&request);
+        let deleted = self.delete_key(&call, &request.get_ref().id);
+        deleted.await.map(Response::new)
     }
 
     async fn who_am_i(

@@ -421,3 +421,20 @@ fn an_acknowledgement_without_sixteen_bytes_is_refused() {
     c.acknowledges(&fw, &sent);
     assert!(c.rejected(&fw).contains("16 bytes"));
 }
+
+#[test]
+fn a_wrapper_is_rejected_for_an_agent_that_would_ignore_it() {
+    let mut c = Cluster::new();
+    c.agent("a", "cpus:4; mem:1024");
+    let fw = c.framework("web");
+    let offer = c.only_offer_to(&fw);
+    let mut wrapped = task("t", &offer, "cpus:1; mem:32");
+    wrapped.command.as_mut().unwrap().wrapper = vec!["worker".to_owned()];
+    c.accepts(&fw, &offer, vec![wrapped]);
+    let status = c.status(&fw);
+    assert_eq!(status.state(), TaskState::TaskError);
+    assert!(
+        status.message().contains("the word `wrapper`"),
+        "{status:?}"
+    );
+}

@@ -102,9 +102,13 @@ fn every_route_and_rpc_has_a_row() {
         ("spark", "framework-sdk/src/runtime"),
         ("pools", "frameworks/pools/src"),
         ("pools", "framework-sdk/src/runtime"),
+        ("functions", "frameworks/functions/src/edge"),
+        ("functions", "framework-sdk/src/runtime"),
     ] {
         let (text, routes) = (source(directory.as_ref()), routes(component));
-        let text = text.replace(".local(", ".route(");
+        let text = text
+            .replace(".local(", ".route(")
+            .replace(".call(\"/", ".route(\"/");
         assert!(text.contains(".route("));
         for call in text.split(".route(").skip(1) {
             // A path in a variable has its rows under the literals that are checked below.
@@ -244,6 +248,21 @@ fn every_row_holds_on_a_secured_cluster() {
     let spark = site.cluster.start_role("spark", &["--join", &token]);
     let token = site.cluster.token(&["token", "add", "program", "pools"]);
     let pools = site.cluster.start_role("pools", &["--join", &token]);
+    let token = site
+        .cluster
+        .token(&["token", "add", "program", "functions"]);
+    let functions = site.cluster.start_role("functions", &["--join", &token]);
+    let widget = [
+        "function",
+        "deploy",
+        "widget",
+        "/bin/true",
+        "--http",
+        "--max-workers=0",
+    ];
+    eventually("a function is deployed", || {
+        (site.by(OWNER, &widget).code == 0).then_some(())
+    });
     let operator = site.cluster.person("user3", &["operate"]);
     site.set_secret(OWNER, "/alpha/widget", "value").ok();
     site.add_app(OWNER, json!({"id": "/alpha/widget", "cmd": "sleep 1000"}))
@@ -310,6 +329,7 @@ fn every_row_holds_on_a_secured_cluster() {
         ("services", (site.services.clone(), Kind::Program)),
         ("batch", (site.batch.clone(), Kind::Program)),
         ("spark", (spark, Kind::Program)),
+        ("functions", (functions, Kind::Program)),
         ("pools", (pools, Kind::Program)),
     ]);
     let mut wrong = Vec::new();

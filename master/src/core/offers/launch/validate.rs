@@ -342,6 +342,7 @@ fn named(
         };
     }
     fields::executor(info).map_err(TaskFault::ExecutorField)?;
+    fields::wrapper(&agent.info, info.command.as_ref()).map_err(TaskFault::ExecutorField)?;
     let owner = match is_default(info) {
         true => groups::Owner::DefaultExecutor,
         false => groups::Owner::Other,
@@ -401,6 +402,7 @@ fn validate(
     }
     let resources = checked_resources(agent, pool, &info.resources)?;
     fields::task(info, &resources).map_err(TaskFault::Field)?;
+    fields::wrapper(&agent.info, info.command.as_ref()).map_err(TaskFault::Field)?;
     let len = size::of_task(info, &pool.role);
     let policy = TaskPolicy::read(info)
         .map_err(TaskFault::Policy)?

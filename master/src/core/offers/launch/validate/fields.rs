@@ -75,6 +75,35 @@ fn command(field: &str, info: Option<&mesos::CommandInfo>) -> Result<(), String>
     Ok(())
 }
 
+fn probe_command(field: &str, info: Option<&mesos::CommandInfo>) -> Result<(), String> {
+    if info.is_some_and(|info| !info.wrapper.is_empty()) {
+        return Err(format!(
+            "`{field}.wrapper` applies only to the command of a task or executor; omit it"
+        ));
+    }
+    command(field, info)
+}
+
+/// An agent without the feature would run the command without its wrapper.
+pub(super) fn wrapper(
+    agent: &mesos::AgentInfo,
+    command: Option<&mesos::CommandInfo>,
+) -> Result<(), String> {
+    let is_set = command.is_some_and(|command| !command.wrapper.is_empty());
+    if is_set
+        && !agent
+            .features()
+            .any(|own| own == mesos::agent_info::Feature::Wrapper)
+    {
+        return Err(format!(
+            "`command.wrapper` is not supported by the agent on {}; upgrade it, or use an offer \
+             whose attribute `allot.features` has the word `wrapper`",
+            agent.hostname
+        ));
+    }
+    Ok(())
+}
+
 fn check(info: &mesos::CheckInfo) -> Result<(), String> {
     let own = info.command.as_ref().map(|own| &own.command);
     let is_complete = match info.r#type() {
@@ -89,7 +118,7 @@ fn check(info: &mesos::CheckInfo) -> Result<(), String> {
         ("timeout", info.timeout_seconds()),
     ];
     probe("check", is_complete, &times)?;
-    command("check.command.command", own)
+    probe_command("check.command.command", own)
 }
 
 fn health(info: &mesos::HealthCheck) -> Result<(), String> {
@@ -108,7 +137,7 @@ fn health(info: &mesos::HealthCheck) -> Result<(), String> {
         ("grace_period", info.grace_period_seconds()),
     ];
     probe("health_check", is_complete, &times)?;
-    command("health_check.command", info.command.as_ref())
+    probe_command("health_check.command", info.command.as_ref())
 }
 
 fn has_program(command: &mesos::CommandInfo) -> bool {

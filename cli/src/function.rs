@@ -1,0 +1,132 @@
+//! `allot function`: Lambda handlers on warm workers.
+//!
+//! - `api`: the framework's routes. `settings`: the flags that `allot map` shares.
+//! - `deploy`, `invoke`: those commands. `view`: listings, logs and failed events.
+
+pub(crate) mod api;
+mod deploy;
+mod invoke;
+pub(crate) mod settings;
+mod view;
+
+use std::process::ExitCode;
+
+use allotment_functions::definition::{FunctionView, check_name};
+use hyper::Method;
+
+use self::api::Api;
+use crate::context::Context;
+use crate::output::{self, Watch};
+
+/// Arguments of `allot function`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Create or update a function from a file, directory, zip archive or image
+    ///
+    /// An update keeps the settings that you omit. Any trigger flag replaces all triggers.
+    ///
+    /// Example: `allot function deploy hello.py --timeout 30s --http`
+    Deploy(Box<deploy::Args>),
+    /// Call a function and print its result; exits with 1 if the function fails
+    ///
+    /// Example: `allot function invoke hello '{"name": "world"}'`
+    Invoke(invoke::Args),
+    /// Print the recent output of a function's workers
+    ///
+    /// Example: `allot function logs hello --follow`
+    Logs {
+        #[command(flatten)]
+        named: Named,
+        /// Keep printing new output
+        #[arg(long, short)]
+        follow: bool,
+    },
+    /// List functions
+    ///
+    /// Example: `allot function list --watch`
+    #[command(visible_alias = "ls")]
+    List {
+        #[command(flatten)]
+        watch: Watch,
+    },
+    /// Show a function's settings, triggers and state
+    ///
+    /// Example: `allot function show hello`
+    Show(Named),
+    /// List, retry or delete the asynchronous events that have exhausted their retries
+    ///
+    /// Example: `allot function failed hello --retry`
+    Failed {
+        #[command(flatten)]
+        named: Named,
+        /// Queue them again
+        #[arg(long)]
+        retry: bool,
+        /// Delete them
+        #[arg(long, conflicts_with = "retry")]
+        delete: bool,
+    },
+    /// Delete a function, with its workers and its queued and failed events
+    ///
+    /// Example: `allot function rm hello`
+    Rm(Named),
+}
+
+#[derive(Debug, clap::Args)]
+struct Named {
+    /// Name of the function
+    #[arg(value_parser = name)]
+    function: String,
+}
+
+/// Parses a function's name.
+pub(crate) fn name(text: &str) -> Result<String, String> {
+    check_name(text).map(|()| text.to_owned())
+}
+
+/// Runs the command.
+pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+    let api = Api::find(ctx).await?;
+    match args.command {
+        Command::Deploy(args) => deploy::run(ctx, &api, *args).await?,
+        Command::Invoke(args) => invoke::run(&api, args).await?,
+        Command::Logs { named, follow } => view::logs(&api, &named.function, follow).await?,
+        Command::List { watch } => {
+            let all = async || Api::find(ctx).await?.get::<Vec<FunctionView>>("").await;
+            output::listing(ctx.output, watch, all).await?;
+        }
+        Command::Show(Named { function }) => view::show(ctx.output, &api.get(&function).await?)?,
+        Command::Failed {
+            named,
+            retry: false,
+            delete: false,
+        } => view::failed(ctx.output, &api, &named.function).await?,
+        Command::Failed {
+            named: Named { function },
+            retry,
+            ..
+        } => {
+            let (method, done) = match retry {
+                true => (Method::POST, "queued again"),
+                false => (Method::DELETE, "deleted"),
+            };
+            api.ask(method, &format!("{function}/failed"), None)
+                .await?
+                .ok()?;
+            output::line(&format!(
+                "the failed events of function {function} are {done}"
+            ))?;
+        }
+        Command::Rm(Named { function }) => {
+            api.ask(Method::DELETE, &function, None).await?.ok()?;
+            output::line(&format!("function {function} removed"))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

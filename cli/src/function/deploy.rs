@@ -1,0 +1,207 @@
+//! `allot function deploy`.
+
+use std::path::{Path, PathBuf};
+
+use allotment_functions::definition::{Code, Definition, FunctionView, check_name};
+use allotment_functions::trigger::{Http, Trigger};
+use hyper::{Method, StatusCode};
+
+use super::api::Api;
+use super::settings::{Settings, seconds};
+use crate::context::Context;
+use crate::output::{self, Format};
+use crate::roles::usage;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// Name of the function, its code, or both. The name defaults to that of the file or directory
+    #[arg(value_name = "[NAME] [PATH]", num_args = 1..=2, required = true)]
+    target: Vec<PathBuf>,
+    /// Run this container image, whose entrypoint is a Lambda runtime; --handler replaces its CMD
+    #[arg(long, conflicts_with = "runtime")]
+    image: Option<String>,
+    #[command(flatten)]
+    settings: Settings,
+    /// Repeat a failed asynchronous event this often [default: 2]
+    #[arg(long, value_name = "COUNT")]
+    retries: Option<u32>,
+    /// Wait this long before the first retry, and twice as long before each further one [default: 60s]
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    retry_delay: Option<u32>,
+    /// Reset the settings, variables and triggers that you omit to their defaults
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    triggers: Triggers,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Triggers")]
+struct Triggers {
+    /// Give the function a URL, for callers with permission in its role
+    #[arg(long)]
+    http: bool,
+    /// Let anyone call that URL, without authentication
+    #[arg(long, requires = "http")]
+    public: bool,
+    /// Call it on a schedule in UTC, such as `rate(5 minutes)` or `cron(0 12 * * ? *)` (repeatable)
+    #[arg(long, value_name = "EXPRESSION")]
+    schedule: Vec<String>,
+    /// Call it for each new or changed file in DIR or `DIR/*SUFFIX`, on the framework's host (repeatable)
+    #[arg(long, value_name = "DIR", value_parser = directory)]
+    directory: Vec<Trigger>,
+    /// Call it for each upload to BUCKET, BUCKET/PREFIX or `BUCKET/PREFIX*SUFFIX`, on the server that
+    /// its variable `AWS_ENDPOINT_URL_S3` names (repeatable)
+    #[arg(long, value_name = "BUCKET", value_parser = bucket)]
+    s3: Vec<Trigger>,
+}
+
+/// The text before and after the only `*`.
+fn around_star(text: &str) -> Result<(&str, String), String> {
+    let (before, suffix) = text.split_once('*').unwrap_or((text, ""));
+    match suffix.contains(['*', '/', '?', '[', '{']) {
+        true => Err("only a plain suffix can follow the `*`, as in `*.jpg`".to_owned()),
+        false => Ok((before, suffix.to_owned())),
+    }
+}
+
+fn directory(text: &str) -> Result<Trigger, String> {
+    let (path, suffix) = around_star(text)?;
+    if path != text && !path.ends_with('/') {
+        return Err("use DIR or DIR/*SUFFIX".to_owned());
+    }
+    let path = std::path::absolute(path).map_err(|error| error.to_string())?;
+    let path = path.components().collect::<PathBuf>().display().to_string();
+    Ok(Trigger::Directory { path, suffix })
+}
+
+fn bucket(text: &str) -> Result<Trigger, String> {
+    let (place, suffix) = around_star(text.trim_start_matches("s3://"))?;
+    let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
+    Ok(Trigger::S3 {
+        bucket: bucket.to_owned(),
+        prefix: prefix.to_owned(),
+        suffix,
+        removed: false,
+    })
+}
+
+impl Triggers {
+    fn into_list(self) -> Vec<Trigger> {
+        let http = self.http.then(|| {
+            Trigger::Http(Http {
+                public: self.public,
+                ..Http::default()
+            })
+        });
+        let schedules = self
+            .schedule
+            .into_iter()
+            .map(|expression| Trigger::Schedule {
+                expression,
+                input: None,
+            });
+        http.into_iter()
+            .chain(schedules)
+            .chain(self.directory)
+            .chain(self.s3)
+            .collect()
+    }
+}
+
+impl Args {
+    /// The function's name, and its code unless that stays or is an image.
+    fn target(&self) -> anyhow::Result<(String, Option<&Path>)> {
+        let first = &self.target[0];
+        let text = first.display().to_string();
+        let (name, path) = match (self.target.get(1), &self.image) {
+            (Some(_), Some(_)) => return Err(usage("give either a path or --image")),
+            (None, None) if first.exists() || check_name(&text).is_err() => {
+                let full = std::path::absolute(first)?;
+                (
+                    full.file_stem().unwrap_or_default().display().to_string(),
+                    Some(first),
+                )
+            }
+            (path, _) => (text, path),
+        };
+        check_name(&name)
+            .map_err(|why| usage(format!("{why}, as in `allot function deploy NAME PATH`")))?;
+        Ok((name, path.map(PathBuf::as_path)))
+    }
+}
+
+pub(super) async fn run(ctx: &Context, api: &Api, args: Args) -> anyhow::Result<()> {
+    let (name, path) = args.target()?;
+    let reply = api.ask(Method::GET, &name, None).await?;
+    let mut definition = match reply.status {
+        StatusCode::NOT_FOUND if path.is_some() || args.image.is_some() => Definition::default(),
+        StatusCode::NOT_FOUND => {
+            return Err(usage(format!(
+                "{name} is neither a file nor a function; give the path of its code, or --image"
+            )));
+        }
+        _ => reply.ok()?.json::<FunctionView>()?.definition,
+    };
+    if args.replace {
+        let Definition {
+            role,
+            code,
+            runtime,
+            handler,
+            ..
+        } = definition;
+        definition = Definition {
+            role,
+            code,
+            runtime,
+            handler,
+            ..Definition::default()
+        };
+    }
+    match (args.image.clone(), &mut definition.code) {
+        (Some(image), Code::Image { name, .. }) if !args.replace => *name = image,
+        (Some(name), code) => {
+            *code = Code::Image {
+                name,
+                entrypoint: Vec::new(),
+                command: Vec::new(),
+                workdir: None,
+            };
+            (definition.runtime, definition.handler) = Default::default();
+        }
+        (None, _) => {}
+    }
+    args.settings.apply(&mut definition)?;
+    let archive = path
+        .map(|path| args.settings.pack(path, &mut definition))
+        .transpose()?;
+    if let Code::Image { command, .. } = &mut definition.code
+        && !definition.handler.is_empty()
+    {
+        *command = vec![std::mem::take(&mut definition.handler)];
+    }
+    definition.retries = args.retries.unwrap_or(definition.retries);
+    definition.retry_delay_secs = args.retry_delay.unwrap_or(definition.retry_delay_secs);
+    let triggers = args.triggers.into_list();
+    if !triggers.is_empty() {
+        definition.triggers.clone_from(&triggers);
+    }
+    let view = api.define(&name, &definition, archive).await?;
+    for trigger in triggers
+        .iter()
+        .filter(|it| matches!(it, Trigger::S3 { .. } | Trigger::Directory { .. }))
+    {
+        output::note(&format!(
+            "output that matches {trigger} would call the function again; write it elsewhere"
+        ));
+    }
+    if ctx.output != Format::Table {
+        return output::one(ctx.output, &view, &[]);
+    }
+    let code = super::view::code(&view.definition);
+    output::line(&output::readable(&format!(
+        "function {name} deployed: {code}"
+    )))?;
+    view.urls.values().try_for_each(|url| output::line(url))
+}

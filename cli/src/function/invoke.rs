@@ -1,0 +1,108 @@
+//! `allot function invoke`, through Lambda's Invoke call.
+
+use std::io::Read;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use allotment_functions::definition::{FunctionView, PAYLOAD_LEN_MAX};
+use allotment_functions::link::Outcome;
+use hyper::Request;
+
+use super::Named;
+use super::api::Api;
+use crate::roles::usage;
+use crate::rpc::Peer;
+use crate::{http, output};
+
+/// After this long without a result, the command says why calls wait.
+const EXPLAIN_EVERY: Duration = Duration::from_secs(2);
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    #[command(flatten)]
+    named: Named,
+    /// Event as JSON, or `-` to read it from stdin
+    #[arg(default_value = "{}", allow_negative_numbers = true)]
+    event: String,
+    /// Read the event from this file
+    #[arg(long, short, conflicts_with = "event")]
+    file: Option<PathBuf>,
+    /// Queue the event durably, and print its request id without waiting for the result
+    #[arg(long = "async")]
+    is_async: bool,
+}
+
+fn read(source: impl Read) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    source
+        .take(PAYLOAD_LEN_MAX as u64 + 1)
+        .read_to_end(&mut bytes)?;
+    anyhow::ensure!(
+        bytes.len() <= PAYLOAD_LEN_MAX,
+        "it is larger than {PAYLOAD_LEN_MAX} bytes; send less"
+    );
+    Ok(allotment_types::text::decode(&bytes)?.into_owned())
+}
+
+/// Prints each new reason for which the function's calls wait. Never returns.
+async fn explain(api: &Api, name: &str) -> std::convert::Infallible {
+    let mut said = None;
+    loop {
+        tokio::time::sleep(EXPLAIN_EVERY).await;
+        if let Ok(FunctionView {
+            waiting: 1..,
+            problem: Some(problem),
+            ..
+        }) = api.get(name).await
+            && said.as_ref() != Some(&problem)
+        {
+            output::note(said.insert(problem));
+        }
+    }
+}
+
+pub(super) async fn run(api: &Api, args: Args) -> anyhow::Result<()> {
+    let name = &args.named.function;
+    let event = match &args.file {
+        Some(file) => std::fs::File::open(file).map_err(Into::into).and_then(read),
+        None if args.event == "-" => read(std::io::stdin()),
+        None => Ok(args.event),
+    };
+    let source = args.file.unwrap_or_else(|| "stdin".into());
+    let event = event.map_err(|why| {
+        usage(format!(
+            "cannot read the event from {}: {why}",
+            source.display()
+        ))
+    })?;
+    let url = format!("{}/2015-03-31/functions/{name}/invocations", api.url);
+    let kind = if args.is_async {
+        "Event"
+    } else {
+        "RequestResponse"
+    };
+    let request = Request::builder()
+        .method("POST")
+        .header("x-amz-invocation-type", kind);
+    // The framework limits both the wait and the call.
+    let response = tokio::select! {
+        response = http::send(Peer::Functions, request, &url, Some(event.into()), Duration::MAX) => response?,
+        never = explain(api, name) => match never {},
+    };
+    let headers = response.headers().clone();
+    let payload = http::read(response, &url).await?.ok()?.body;
+    if let Some(id) = headers.get("x-amzn-requestid").filter(|_| args.is_async) {
+        return output::line(id.to_str()?);
+    }
+    output::bytes(&[payload.strip_suffix(b"\n").unwrap_or(&payload), b"\n"].concat())?;
+    anyhow::ensure!(
+        !headers.contains_key("x-amz-function-error"),
+        "function {name} failed: {}; see `allot function logs {name}`",
+        Outcome {
+            payload,
+            ..Outcome::default()
+        }
+        .summary()
+    );
+    Ok(())
+}

@@ -1,0 +1,198 @@
+//! `allot map`: a command or function over many inputs.
+//!
+//! - `inputs`: files and lines as payloads. `results`: the output and the progress bar.
+
+mod inputs;
+mod results;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use allotment_functions::archive::{self, Packer, enclosed};
+use allotment_functions::definition::{COMMAND_RUNTIME, Code, Definition};
+use allotment_functions::link::LinkError;
+use allotment_functions::map::Map;
+use allotment_functions::worker::MAP_DIRECTORY;
+use allotment_security::Credentials;
+use anyhow::Context as _;
+use hyper::{Method, StatusCode};
+
+use self::inputs::{Inputs, Mode};
+use self::results::Printer;
+use crate::context::Context;
+use crate::exit::Failure;
+use crate::function::api::Api;
+use crate::function::settings::Settings;
+use crate::output::{self, Format};
+use crate::roles::usage;
+use crate::signals;
+
+/// What a shell reports after Ctrl-C.
+const INTERRUPTED: u8 = 130;
+/// The framework also deletes a temporary function by itself, so the command need not wait long.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Arguments of `allot map`.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("work").required(true))]
+pub(crate) struct Args {
+    /// Take the files that match these patterns as inputs [default: the lines of stdin]
+    #[arg(long, short, value_name = "PATTERN", num_args = 1..)]
+    input: Vec<String>,
+    /// Call this deployed function, with its own settings
+    #[arg(long, value_name = "NAME", value_parser = crate::function::name, group = "work", conflicts_with = "Settings")]
+    function: Option<String>,
+    /// Call the handler in this file, directory or zip archive, without deploying it first
+    #[arg(long, value_name = "PATH", group = "work")]
+    code: Option<PathBuf>,
+    /// Also send this file or directory to the command's workers (repeatable)
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["function", "code", "shared"])]
+    send: Vec<PathBuf>,
+    /// Send no files, and run the command in this directory, which all agents must have
+    #[arg(long, conflicts_with_all = ["function", "code"])]
+    shared: bool,
+    /// Repeat a failed input this often
+    #[arg(long, value_name = "COUNT", default_value_t = 2)]
+    retries: u32,
+    #[command(flatten)]
+    settings: Settings,
+    /// Command to run for each input, which replaces `{}` or is appended
+    #[arg(last = true, value_name = "CMD", group = "work", conflicts_with_all = ["handler", "runtime"])]
+    command: Vec<String>,
+}
+
+impl Args {
+    /// The files that the command names, and those of `--send`.
+    fn pack_command(&self) -> anyhow::Result<Vec<u8>> {
+        let mut packer = Packer::default();
+        let named = self
+            .command
+            .iter()
+            .enumerate()
+            .filter(|(at, word)| match at {
+                0 => word.contains('/') && !word.contains("{}"),
+                _ => Path::new(word).is_file(),
+            });
+        let named = named
+            .map(|(_, word)| Path::new(word))
+            .filter(|path| path.is_relative() && !self.shared);
+        for path in named.chain(self.send.iter().map(PathBuf::as_path)) {
+            let name = enclosed(path).with_context(|| inputs::outside(path))?;
+            packer.add_path(&name.to_string_lossy(), path)?;
+        }
+        packer.finish()
+    }
+
+    /// The temporary function for a command or for `--code`, and its archive.
+    fn temporary(&self) -> anyhow::Result<(Definition, Vec<u8>)> {
+        let mut definition = Definition {
+            cpus: Some(1.0),
+            memory_mib: 512,
+            timeout_secs: 3600,
+            temporary: true,
+            ..Definition::default()
+        };
+        self.settings.apply(&mut definition)?;
+        if definition.workers_max == Some(0) {
+            return Err(usage(
+                "a map cannot run with --max-workers 0; use 1 or more",
+            ));
+        }
+        if let Some(path) = &self.code {
+            let archive = self.settings.pack(path, &mut definition)?;
+            return Ok((definition, archive));
+        }
+        let archive = self
+            .pack_command()
+            .map_err(|error| usage(format!("{error:#}")))?;
+        definition.code = Code::Zip(archive::hash(&archive));
+        COMMAND_RUNTIME.clone_into(&mut definition.runtime);
+        definition.handler = serde_json::to_string(&self.command)?;
+        if self.shared {
+            let directory = std::env::current_dir()?.display().to_string();
+            definition
+                .environment
+                .insert(MAP_DIRECTORY.to_owned(), directory);
+        }
+        Ok((definition, archive))
+    }
+}
+
+/// Runs the map on its own thread, so that Ctrl-C works while a full pipe blocks its output.
+async fn drive(
+    function: String,
+    retries: u32,
+    inputs: Inputs,
+    mut printer: Printer,
+) -> anyhow::Result<()> {
+    let (sender, done) = tokio::sync::oneshot::channel();
+    let credentials = Credentials::of_process()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    std::thread::spawn(move || {
+        let map = Map {
+            credentials,
+            function: &function,
+            retries,
+        };
+        let ran = runtime.block_on(map.run(inputs.start(printer.bar.clone()), &mut printer));
+        let _interrupted = sender.send(ran.and_then(|()| printer.verdict()));
+    });
+    done.await?.map_err(|error| match error.downcast_ref() {
+        Some(LinkError::Rejected(StatusCode::NOT_FOUND, why)) => {
+            Failure::NotFound(why.clone()).into()
+        }
+        Some(LinkError::Rejected(_, why)) => usage(why),
+        Some(LinkError::Unavailable(..)) => Failure::Unreachable(error.to_string()).into(),
+        None => error,
+    })
+}
+
+/// Runs the command.
+pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+    if ctx.output == Format::Yaml {
+        return Err(usage(
+            "a map cannot print YAML; use --output json for JSON lines",
+        ));
+    }
+    let mode = match (args.command.is_empty(), args.shared) {
+        (true, _) => Mode::Function,
+        (false, true) => Mode::SharedCommand,
+        (false, false) => Mode::Command,
+    };
+    let inputs = Inputs::find(&args.input, mode).map_err(|error| usage(format!("{error:#}")))?;
+    let name = match &args.function {
+        Some(name) => name.clone(),
+        None => {
+            let (definition, archive) = args.temporary()?;
+            let name = format!("map-{}", allotment_security::authority::random_hex(6)?);
+            Api::find(ctx)
+                .await?
+                .define(&name, &definition, Some(archive))
+                .await?
+                .name
+        }
+    };
+    let interrupted = signals::ended()?;
+    let printer = Printer::new(ctx.clone(), mode, inputs.count);
+    let bar = printer.bar.clone();
+    let ended = tokio::select! {
+        ran = drive(name.clone(), args.retries, inputs, printer) => ran.map(|()| ExitCode::SUCCESS),
+        () = interrupted => Ok(ExitCode::from(INTERRUPTED)),
+    };
+    bar.finish_and_clear();
+    if args.function.is_none() {
+        let remove = async { Api::find(ctx).await?.ask(Method::DELETE, &name, None).await };
+        if !matches!(
+            tokio::time::timeout(CLEANUP_TIMEOUT, remove).await,
+            Ok(Ok(_))
+        ) {
+            output::note(&format!(
+                "the temporary function {name} will be deleted later"
+            ));
+        }
+    }
+    ended
+}

@@ -1,0 +1,51 @@
+//! `allot functions`: the framework behind `allot function` and `allot map`.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use allotment_functions::runtimes::{self, Runtime, Runtimes};
+use allotment_functions::{Config, DESCRIPTOR, IDLE_TIMEOUT};
+use clap::{ArgMatches, Args as _, FromArgMatches as _};
+
+use super::framework::Flags;
+use super::{Role, duration, serve, state_folder};
+use crate::context::Context;
+use crate::frameworks::Extension;
+
+pub(crate) const COMMAND: Extension = Extension {
+    augment: Args::augment_args,
+    run: |ctx, flags, matches| Box::pin(run(ctx, flags, matches)),
+};
+
+#[derive(Debug, clap::Args)]
+struct Args {
+    /// Keep functions, their code and queued events in this directory [default: allot/functions in
+    /// $XDG_STATE_HOME, or in ~/.local/state]
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Define a runtime as NAME=image:IMAGE, NAME=command:COMMAND, or an alias such as
+    /// python3.9=python3.11 (repeatable)
+    #[arg(long, value_name = "NAME=HOW", value_parser = runtimes::parse)]
+    runtime: Vec<(String, Runtime)>,
+    /// Stop a worker that has had no work for this long [default: 60s]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    idle_timeout: Option<Duration>,
+}
+
+async fn run(ctx: &Context, flags: Flags, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
+    let args = Args::from_arg_matches(matches)?;
+    let directory = args.data.map_or_else(|| state_folder("functions"), Ok)?;
+    let (launch, common) = flags.launch(ctx, &DESCRIPTOR, directory).await?;
+    let config = Config {
+        launch,
+        runtimes: Runtimes(args.runtime.into_iter().collect()),
+        idle_timeout: args.idle_timeout.unwrap_or(IDLE_TIMEOUT),
+    };
+    serve(&common, config, async |config| {
+        allotment_functions::start(config)
+            .await
+            .map(Role::Framework)
+    })
+    .await
+}

@@ -1,0 +1,134 @@
+//! Authenticates requests that are signed with an access key.
+//!
+//! The masters provide the key's owner and the day's signing key, and the guard caches both like any
+//! other caller. The signature is verified here.
+
+use std::sync::Arc;
+
+use allotment_proto::allot::{IdentifyRequest, SigningScope};
+use allotment_security::Certified;
+use allotment_security::sigv4::{self, EXPIRED, Signature, UNKNOWN_KEY};
+use allotment_types::Timestamp;
+use bytes::Bytes;
+use http::request::Parts;
+use http::{Method, Uri};
+use tokio::sync::watch;
+use tonic::Status;
+
+use super::{Door, NO_MASTER, News, answered};
+
+/// A request whose access key exists and whose signature is yet to be verified.
+pub struct SignedRequest<'a> {
+    door: &'a Door,
+    method: &'a Method,
+    signature: Signature<'a>,
+    scope: SigningScope,
+    said: watch::Receiver<News>,
+    /// The cache entry that this request created. It stays only if the signature is valid:
+    /// otherwise a key's id alone could fill the cache with invented regions.
+    unproven: Option<Vec<u8>>,
+}
+
+impl Door {
+    /// Whether the request has to be authenticated by its signature: it has one and no
+    /// certificate, and the cluster is secured.
+    pub fn is_signed(&self, head: &Parts) -> bool {
+        let certified = self.peer.as_ref().map(|peer| &peer.certified);
+        // `Guard::of_headers` ignores the header of a request that a stranger forwarded.
+        let is_ignored = self.authorization.is_none() && head.headers.contains_key(super::ASKED_BY);
+        matches!(certified, None | Some(Certified::Nobody))
+            && !is_ignored
+            && sigv4::is_signed(head)
+            && self.guard.credentials.are_there()
+    }
+
+    /// Looks up the access key of a request that [is signed](Self::is_signed).
+    ///
+    /// # Errors
+    /// `PermissionDenied` if the key is unknown or the signature cannot be valid, and `Unavailable`
+    /// if no master answers.
+    pub async fn signed<'a>(
+        &'a self,
+        head: &'a Parts,
+        now: Timestamp,
+    ) -> Result<SignedRequest<'a>, Status> {
+        let signature = Signature::read(&head.headers, now).map_err(denied)?;
+        let scope = SigningScope {
+            key_id: signature.key_id.to_owned(),
+            date: signature.scope.date.to_owned(),
+            region: signature.scope.region.to_owned(),
+            service: signature.scope.service.to_owned(),
+        };
+        let (said, unproven) = self.guard.ask(IdentifyRequest {
+            signing: Some(scope.clone()),
+            ..IdentifyRequest::default()
+        });
+        let mut request = SignedRequest {
+            door: self,
+            method: &head.method,
+            signature,
+            scope,
+            said,
+            unproven,
+        };
+        answered(&mut request.said).await?;
+        request.signing_key()?;
+        Ok(request)
+    }
+}
+
+fn denied(why: impl std::fmt::Display) -> Status {
+    Status::permission_denied(why.to_string())
+}
+
+impl SignedRequest<'_> {
+    fn signing_key(&self) -> Result<Bytes, Status> {
+        let why = match &*self.said.borrow() {
+            Some(Ok(said)) => match (&said.signing_key, said.caller.name()) {
+                (Some(key), _) => return Ok(key.clone()),
+                (None, Some(_)) => format!(
+                    "{EXPIRED}: its date {} is more than a day from the masters' time; correct \
+                     the clocks",
+                    self.scope.date
+                ),
+                (None, None) => {
+                    format!("{UNKNOWN_KEY}: the masters do not support access keys; upgrade them")
+                }
+            },
+            Some(Err(why)) if why.starts_with(NO_MASTER) => return Err(Status::unavailable(why)),
+            Some(Err(why)) => why.clone(),
+            None => return Err(Status::unavailable(NO_MASTER)),
+        };
+        Err(denied(why))
+    }
+
+    /// Returns the door of the key's owner. `uri` is the URI as the client sent it.
+    ///
+    /// # Errors
+    /// The signature does not match, or the key has just been revoked.
+    pub fn verify(mut self, uri: &Uri, body: &[u8]) -> Result<Door, Status> {
+        let key = self.signing_key()?;
+        let verified = self.signature.verify(&key, self.method, uri, body);
+        verified.map_err(denied)?;
+        self.unproven = None;
+        self.door.note(&self.said);
+        Ok(Door {
+            signer: Some(Arc::new(std::mem::take(&mut self.scope))),
+            ..self.door.clone()
+        })
+    }
+}
+
+impl Drop for SignedRequest<'_> {
+    fn drop(&mut self) {
+        if let Some(key) = &self.unproven {
+            self.door.guard.known().remove(key);
+        }
+    }
+}
+
+impl std::fmt::Debug for SignedRequest<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "SignedRequest({})", self.signature.key_id)
+    }
+}

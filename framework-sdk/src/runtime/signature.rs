@@ -1,0 +1,65 @@
+//! Authenticates requests that are signed with an access key (AWS Signature Version 4).
+
+use axum::body::Body;
+use http::StatusCode;
+use http::request::Parts;
+
+use super::failure::Failure;
+use super::forward::read_body;
+use super::process::Process;
+use super::routes::Target;
+use super::service::Service;
+use crate::clock::wall_clock;
+use crate::security::{Door, Peer};
+
+impl<S: Service> Process<S> {
+    /// Returns the door of the owner of the access key that signed this request. Call it before
+    /// [`Door::caller`], so that the audit record names the owner.
+    ///
+    /// Returns `door` unchanged if the request is unsigned or has a client certificate, or if the
+    /// cluster is not secured.
+    ///
+    /// # Errors
+    /// 403 with a message that starts with [`UNKNOWN_KEY`](crate::security::sigv4::UNKNOWN_KEY),
+    /// [`MISMATCH`](crate::security::sigv4::MISMATCH) or
+    /// [`EXPIRED`](crate::security::sigv4::EXPIRED), or 503 if no master answers.
+    pub async fn verify_signature(
+        &self,
+        door: Door,
+        head: &Parts,
+        body: &[u8],
+    ) -> Result<Door, Failure> {
+        if !door.is_signed(head) {
+            return Ok(door);
+        }
+        let signed = door.signed(head, wall_clock()).await?;
+        Ok(signed.verify(Target::of(head), body)?)
+    }
+}
+
+/// Verifies a request that [is signed](Door::is_signed), and puts its body back. An unknown key is
+/// rejected before the body is read.
+pub(super) async fn verify(
+    door: &Door,
+    head: &Parts,
+    body: &mut Body,
+    limit: usize,
+) -> Result<Door, Failure> {
+    let signed = door.signed(head, wall_clock()).await?;
+    let bytes = read_body(&head.headers, std::mem::take(body), limit).await?;
+    let owner = signed.verify(Target::of(head), &bytes)?;
+    *body = Body::from(bytes);
+    Ok(owner)
+}
+
+/// Anyone who sees a signed request can replay it, so it must not cross a network in plaintext.
+pub(super) fn require_tls(peer: &Peer) -> Result<(), Failure> {
+    if peer.is_encrypted || peer.address.ip().to_canonical().is_loopback() {
+        return Ok(());
+    }
+    Err(Failure::new(
+        StatusCode::FORBIDDEN,
+        "signed requests from other machines need TLS; use an https endpoint URL, and set \
+         AWS_CA_BUNDLE to the cluster's CA certificate",
+    ))
+}

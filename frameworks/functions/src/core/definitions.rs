@@ -1,0 +1,273 @@
+//! Creates, changes and deletes functions, and finds them by name and by route.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use allotment_framework_sdk::Role;
+use allotment_framework_sdk::runtime::Failure;
+use http::{Method, StatusCode};
+
+use super::function::{Function, Stored};
+use super::{Core, Effect, Entries};
+use crate::definition::{Definition, arn};
+use crate::gateway::{self, Match};
+use crate::trigger::{Http, Trigger};
+
+const FUNCTIONS_PER_ROLE_MAX: usize = 1000;
+/// The master allows a framework 1,000 roles, and one is the framework's own.
+const ROLES_MAX: usize = 999;
+
+/// A validated definition.
+#[derive(Debug)]
+pub(crate) struct Change {
+    /// The core sets its id, revision and time.
+    pub(crate) function: Stored,
+    /// What the caller saw. The change fails if that is no longer current.
+    pub(crate) previous: Option<Arc<Stored>>,
+    /// The contents of each newly watched directory and bucket, by [`super::watch_key`].
+    pub(crate) baselines: BTreeMap<String, Entries>,
+}
+
+pub(crate) fn not_found(name: &str) -> Failure {
+    let message = format!(
+        "Function not found: {}; see `allot function list`",
+        arn(name)
+    );
+    Failure::new(StatusCode::NOT_FOUND, message)
+}
+
+fn conflict(message: String) -> Failure {
+    Failure::new(StatusCode::CONFLICT, message)
+}
+
+/// Each HTTP trigger, with the name of its API.
+pub(super) fn routes(function: &Stored) -> impl Iterator<Item = (&str, &Http)> {
+    function
+        .definition
+        .triggers
+        .iter()
+        .filter_map(|trigger| match trigger {
+            Trigger::Http(route) => Some((route.api.as_deref().unwrap_or(&function.name), route)),
+            _ => None,
+        })
+}
+
+fn buckets(function: &Stored) -> impl Iterator<Item = &str> {
+    function
+        .definition
+        .triggers
+        .iter()
+        .filter_map(|trigger| match trigger {
+            Trigger::S3 { bucket, .. } => Some(bucket.as_str()),
+            _ => None,
+        })
+}
+
+/// Whether workers that were started for `a` can serve `b`. An image's tag may have moved.
+fn has_same_workers(a: &Stored, b: &Stored) -> bool {
+    let program = |it: &Definition| (it.code.clone(), it.runtime.clone(), it.handler.clone());
+    let limits = |it: &Definition| (it.memory_mib, it.cpus, it.timeout_secs, it.needs_host_tmp());
+    let (old, new) = (&a.definition, &b.definition);
+    !b.is_image()
+        && a.host_user == b.host_user
+        && old.environment == new.environment
+        && (program(old), limits(old)) == (program(new), limits(new))
+}
+
+type Index = BTreeMap<String, BTreeSet<String>>;
+
+fn unlist(index: &mut Index, key: &str, name: &str) {
+    if index
+        .get_mut(key)
+        .is_some_and(|names| names.remove(name) && names.is_empty())
+    {
+        index.remove(key);
+    }
+}
+
+impl Core {
+    pub(crate) fn get(&self, name: &str) -> Option<Arc<Stored>> {
+        self.functions
+            .get(name)
+            .map(|function| Arc::clone(&function.stored))
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Stored>> {
+        self.functions.values().map(|function| &function.stored)
+    }
+
+    fn members(&self, api: &str) -> impl Iterator<Item = &Arc<Stored>> {
+        let names = self.apis.get(api).into_iter().flatten();
+        names.filter_map(|name| Some(&self.functions.get(name)?.stored))
+    }
+
+    /// The function and the route for an HTTP request.
+    pub(crate) fn route(
+        &self,
+        api: &str,
+        method: &Method,
+        path: &str,
+    ) -> Option<(Arc<Stored>, Match)> {
+        let found = self.members(api).flat_map(|function| {
+            let own = routes(function).filter(move |(name, _)| *name == api);
+            own.filter_map(move |(_, route)| {
+                Some((function, gateway::matches(route, method, path)?))
+            })
+        });
+        let (function, best) = found.max_by(|(_, a), (_, b)| a.rank.cmp(&b.rank))?;
+        Some((Arc::clone(function), best))
+    }
+
+    pub(super) fn define(&mut self, change: Change) -> Result<(), Failure> {
+        let Change {
+            mut function,
+            previous,
+            baselines,
+        } = change;
+        let name = function.name.clone();
+        let version = |it: &Arc<Stored>| (it.id, it.revision);
+        if self.get(&name).as_ref().map(version) != previous.as_ref().map(version) {
+            return Err(conflict(format!(
+                "another request has just changed function {name}; try again"
+            )));
+        }
+        self.check_routes(&function)?;
+        match &previous {
+            Some(previous)
+                if previous.definition == function.definition
+                    && has_same_workers(previous, &function) =>
+            {
+                return Ok(());
+            }
+            Some(previous) => {
+                (function.id, function.revision) = (previous.id, previous.revision + 1)
+            }
+            None => {
+                self.check_room(&function)?;
+                (function.id, function.revision) = (self.shared.random.u64(..), 1);
+            }
+        }
+        function.modified_millis = self.shared.now.as_millis();
+        self.shared.put(format!("function/{name}"), &function);
+        self.install(function, baselines).map_err(Failure::invalid)
+    }
+
+    fn check_room(&self, function: &Stored) -> Result<(), Failure> {
+        let role = Role::parse(function.role()).map_err(Failure::invalid)?;
+        match self.roles.get(&role) {
+            Some(n) if *n >= FUNCTIONS_PER_ROLE_MAX => Err(Failure::invalid(format!(
+                "role {role} has {n} functions, which is the limit; delete some"
+            ))),
+            None if self.roles.len() >= ROLES_MAX => Err(Failure::invalid(format!(
+                "{ROLES_MAX} roles have functions, which is the limit; use one of them"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_routes(&self, function: &Stored) -> Result<(), Failure> {
+        let place = |it: &Http| {
+            (
+                it.method.clone().unwrap_or_else(|| "ANY".into()),
+                it.path.clone(),
+            )
+        };
+        for (at, (api, route)) in routes(function).enumerate() {
+            let is_same =
+                |(name, other): (&str, &Http)| name == api && place(other) == place(route);
+            let shown = Trigger::Http(route.clone());
+            if routes(function).take(at).any(is_same) {
+                return Err(Failure::invalid(format!(
+                    "the route `{shown}` is given twice; remove one"
+                )));
+            }
+            for other in self
+                .members(api)
+                .filter(|other| other.name != function.name)
+            {
+                if other.role() != function.role() {
+                    return Err(conflict(format!(
+                        "the API {api} belongs to another role; choose another name"
+                    )));
+                }
+                if routes(other).any(is_same) {
+                    return Err(conflict(format!(
+                        "function {} already has the route `{shown}` in the API {api}; remove it there",
+                        other.name
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a new, changed or restored definition current.
+    pub(super) fn install(
+        &mut self,
+        stored: Stored,
+        baselines: BTreeMap<String, Entries>,
+    ) -> anyhow::Result<()> {
+        let (role, stored) = (Role::parse(stored.role())?, Arc::new(stored));
+        let name = &stored.name;
+        match self.get(name) {
+            Some(previous) => self.unindex(&previous),
+            None => {
+                *self.roles.entry(role.clone()).or_default() += 1;
+                self.demand.on_role(&role);
+                let function = Function::new(Arc::clone(&stored), role, self.shared.now);
+                self.functions.insert(name.clone(), function);
+            }
+        }
+        for (api, _) in routes(&stored) {
+            self.apis
+                .entry(api.to_owned())
+                .or_default()
+                .insert(name.clone());
+        }
+        for bucket in buckets(&stored) {
+            self.buckets
+                .entry(bucket.to_owned())
+                .or_default()
+                .insert(name.clone());
+        }
+        if let Some((function, shared)) = self.touch(name) {
+            let previous = std::mem::replace(&mut function.stored, Arc::clone(&stored));
+            if !has_same_workers(&previous, &stored) {
+                function.replace_workers();
+            }
+            function.set_triggers(baselines, shared);
+        }
+        Ok(())
+    }
+
+    fn unindex(&mut self, function: &Stored) {
+        routes(function).for_each(|(api, _)| unlist(&mut self.apis, api, &function.name));
+        buckets(function).for_each(|bucket| unlist(&mut self.buckets, bucket, &function.name));
+    }
+
+    pub(super) fn remove(&mut self, name: &str) {
+        let Some(mut function) = self.functions.remove(name) else {
+            return;
+        };
+        self.unindex(&function.stored);
+        if let Some(at) = function.deadline {
+            self.deadlines.remove(&(at, name.to_owned()));
+        }
+        let wanted = std::mem::take(&mut function.scaling.wanted);
+        self.demand.on_wanted(&function, wanted);
+        match self.roles.get_mut(&function.role) {
+            Some(n) if *n > 1 => *n -= 1,
+            _ => drop(self.roles.remove(&function.role)),
+        }
+        let shared = &mut self.shared;
+        for task in function.workers.keys().cloned().collect::<Vec<_>>() {
+            function.stop(&task, shared);
+        }
+        function.reject_calls(|_| true, &not_found(name), shared);
+        function.close_maps(&format!("function {name} was deleted"), shared);
+        function.delete_events(shared);
+        function.delete_triggers(|_| true, shared);
+        shared.delete(format!("function/{name}"));
+        shared.effects.push(Effect::Forget(function.stored.id));
+    }
+}

@@ -1,0 +1,391 @@
+//! Queues synchronous calls and the items of maps, gives workers their batches, and routes results.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use allotment_framework_sdk::runtime::{Failure, RequestId};
+use allotment_framework_sdk::{TaskId, Timestamp};
+use http::StatusCode;
+
+use super::function::Function;
+use super::workers::Phase;
+use super::{Effect, Peer, Shared};
+use crate::definition::PAYLOAD_LEN_MAX;
+use crate::link::{BATCH_LEN, Frame, Item, Outcome, Status};
+use crate::map::{WINDOW_LEN, WINDOW_MAX};
+
+const CALLS_MAX: usize = 10_000;
+const CALLS_LEN_MAX: usize = 256 * 1024 * 1024;
+/// Half of boto3's read timeout.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// While a worker starts, which may include pulling an image.
+const START_WAIT_MAX: Duration = Duration::from_secs(300);
+const MAPS_MAX: usize = 32;
+/// A map pauses while its client has not read this much.
+const UNREAD_LEN_MAX: usize = 32 * 1024 * 1024;
+/// Long enough to hide the round trip, short enough for calls that wait behind it.
+const BATCH_TIME: Duration = Duration::from_millis(20);
+const BATCH_MAX: u128 = 2000;
+/// An item that was on so many lost workers runs alone, which shows whether it is the cause.
+const LOSSES_IN_BATCH_MAX: u8 = 2;
+const STATUS_EVERY: Duration = Duration::from_secs(1);
+
+/// One call, event or map item on its way through a worker.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) item: Item,
+    pub(super) origin: Origin,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Origin {
+    Call { reply: RequestId, since: Timestamp },
+    Event(u64),
+    Map { map: u64, losses: u8 },
+}
+
+/// The synchronous calls that wait, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Calls {
+    pub(super) queue: VecDeque<Job>,
+    len: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Map {
+    queue: VecDeque<Job>,
+    /// The number and size of the items without an outcome.
+    open: (usize, usize),
+    outcomes: Vec<Outcome>,
+    unread_len: usize,
+    status_at: Timestamp,
+}
+
+impl Calls {
+    fn pop_if(&mut self, wanted: impl FnOnce(&Job) -> bool) -> Option<Job> {
+        self.queue.front().filter(|job| wanted(job))?;
+        let job = self.queue.pop_front()?;
+        self.len -= job.item.payload.len();
+        Some(job)
+    }
+}
+
+impl Map {
+    pub(super) fn n_startable(&self) -> usize {
+        if self.unread_len < UNREAD_LEN_MAX {
+            self.queue.len()
+        } else {
+            0
+        }
+    }
+
+    fn take_batch(&mut self, size: usize) -> VecDeque<Job> {
+        let is_suspect = |job: &Job| matches!(job.origin, Origin::Map { losses, .. } if losses >= LOSSES_IN_BATCH_MAX);
+        let mut len = 0;
+        let fitting = self.queue.iter().take(size).take_while(|job| {
+            let fits = len < BATCH_LEN && !is_suspect(job);
+            len += job.item.payload.len();
+            fits
+        });
+        let n = fitting.count().max(1);
+        self.queue.drain(..n).collect()
+    }
+}
+
+fn throttled(cause: &str) -> Failure {
+    Failure::new(
+        StatusCode::TOO_MANY_REQUESTS,
+        format!("Rate Exceeded: {cause}"),
+    )
+}
+
+impl Function {
+    pub(super) fn on_call(&mut self, reply: RequestId, item: Item, shared: &mut Shared) {
+        let cause = if self.definition().workers_max == Some(0) {
+            self.wait_reason(shared)
+        } else if self.calls.queue.len() >= CALLS_MAX || self.calls.len >= CALLS_LEN_MAX {
+            format!(
+                "{} calls are waiting for a worker; try again later",
+                self.calls.queue.len()
+            )
+        } else {
+            self.calls.len += item.payload.len();
+            let origin = Origin::Call {
+                reply,
+                since: shared.now,
+            };
+            return self.calls.queue.push_back(Job { item, origin });
+        };
+        shared.counters.throttles += 1;
+        shared
+            .effects
+            .push(Effect::Respond(reply, Err(throttled(&cause))));
+    }
+
+    /// Rejects the oldest calls, as long as `is_due` holds for their arrival. Returns how many.
+    pub(super) fn reject_calls(
+        &mut self,
+        is_due: impl Fn(Timestamp) -> bool,
+        failure: &Failure,
+        shared: &mut Shared,
+    ) -> u64 {
+        let is_due = |job: &Job| matches!(job.origin, Origin::Call { since, .. } if is_due(since));
+        let mut n = 0;
+        while let Some(Job {
+            origin: Origin::Call { reply, .. },
+            ..
+        }) = self.calls.pop_if(is_due)
+        {
+            shared
+                .effects
+                .push(Effect::Respond(reply, Err(failure.clone())));
+            n += 1;
+        }
+        n
+    }
+
+    /// Rejects the calls that have waited too long.
+    pub(super) fn throttle(&mut self, shared: &mut Shared) {
+        let Some(Origin::Call { since, .. }) = self.calls.queue.front().map(|job| job.origin)
+        else {
+            return;
+        };
+        let is_starting = self
+            .workers
+            .values()
+            .any(|worker| worker.phase == Phase::Starting);
+        let (now, limit) = (
+            shared.now,
+            if is_starting {
+                START_WAIT_MAX
+            } else {
+                WAIT_MAX
+            },
+        );
+        if now.since(since) >= limit {
+            let cause = format!(
+                "no worker within {} s: {}",
+                limit.as_secs(),
+                self.wait_reason(shared)
+            );
+            let n = self.reject_calls(
+                |since| now.since(since) >= limit,
+                &throttled(&cause),
+                shared,
+            );
+            shared.counters.throttles += n;
+        }
+    }
+
+    /// Fails everything that waits, because no worker can start.
+    pub(super) fn fail_waiting(&mut self, outcome: &Outcome, shared: &mut Shared) {
+        while let Some(job) = self.calls.pop_if(|_| true).or_else(|| self.take_event()) {
+            self.finish(&job, outcome.clone(), shared);
+        }
+        self.close_maps(&outcome.summary(), shared);
+    }
+
+    pub(super) fn open_map(&mut self, id: u64, now: Timestamp) -> Result<(), Failure> {
+        if self.maps.len() >= MAPS_MAX {
+            return Err(throttled(&format!(
+                "the function has {MAPS_MAX} maps; wait for one to end"
+            )));
+        }
+        let map = Map {
+            queue: VecDeque::new(),
+            open: (0, 0),
+            outcomes: Vec::new(),
+            unread_len: 0,
+            status_at: now + STATUS_EVERY,
+        };
+        self.maps.insert(id, map);
+        Ok(())
+    }
+
+    pub(super) fn on_items(&mut self, id: u64, items: Vec<Item>, shared: &mut Shared) {
+        let Some(map) = self.maps.get_mut(&id) else {
+            return;
+        };
+        for Item { index, payload, .. } in items {
+            map.open = (map.open.0 + 1, map.open.1 + payload.len());
+            if map.open.0 > WINDOW_MAX
+                || map.open.1 > 2 * WINDOW_LEN
+                || payload.len() > PAYLOAD_LEN_MAX
+            {
+                let error =
+                    format!("input {index} exceeds the limit for a payload or for the window");
+                return self.close_map(id, Some(error), shared);
+            }
+            let item = Item {
+                index,
+                payload,
+                ..Item::default()
+            };
+            map.queue.push_back(Job {
+                item,
+                origin: Origin::Map { map: id, losses: 0 },
+            });
+        }
+    }
+
+    pub(super) fn on_delivered(&mut self, id: u64, len: usize) {
+        if let Some(map) = self.maps.get_mut(&id) {
+            map.unread_len = map.unread_len.saturating_sub(len);
+        }
+    }
+
+    /// Ends a map, and stops the workers that run its items.
+    pub(super) fn close_map(&mut self, id: u64, error: Option<String>, shared: &mut Shared) {
+        if self.maps.remove(&id).is_none() {
+            return;
+        }
+        self.mapped = shared.now;
+        let peer = Peer::Map(self.name().to_owned(), id);
+        if error.is_some() {
+            shared.effects.push(Effect::Send(
+                peer.clone(),
+                Frame {
+                    error,
+                    ..Frame::default()
+                },
+            ));
+        }
+        shared.effects.push(Effect::Close(peer));
+        let is_its = |job: &Job| matches!(job.origin, Origin::Map { map, .. } if map == id);
+        let busy = self
+            .workers
+            .iter()
+            .filter(|(_, worker)| worker.batch.front().is_some_and(is_its));
+        for task in busy.map(|(task, _)| task.clone()).collect::<Vec<_>>() {
+            self.stop(&task, shared);
+        }
+    }
+
+    pub(super) fn close_maps(&mut self, error: &str, shared: &mut Shared) {
+        while let Some(id) = self.maps.keys().next().copied() {
+            self.close_map(id, Some(error.to_owned()), shared);
+        }
+    }
+
+    /// Sends each map its new outcomes, and its status when that is due. Returns the next such time.
+    pub(super) fn send_statuses(&mut self, shared: &mut Shared) -> Option<Timestamp> {
+        let is_due = self.maps.values().any(|map| map.status_at <= shared.now);
+        let status = is_due.then(|| {
+            let workers = self
+                .workers
+                .values()
+                .filter(|it| it.phase == Phase::Ready)
+                .count() as u64;
+            let problem = (workers == 0 && self.n_waiting() > 0).then(|| self.wait_reason(shared));
+            Status { workers, problem }
+        });
+        for (id, map) in &mut self.maps {
+            let status = status.clone().filter(|_| map.status_at <= shared.now);
+            let mut frames = Vec::from_iter(status.map(|status| {
+                map.status_at = shared.now + STATUS_EVERY;
+                Frame {
+                    status: Some(status),
+                    ..Frame::default()
+                }
+            }));
+            let mut len = BATCH_LEN;
+            for outcome in map.outcomes.drain(..) {
+                if len >= BATCH_LEN {
+                    frames.push(Frame::default());
+                    len = 0;
+                }
+                len += outcome.len();
+                if let Some(frame) = frames.last_mut() {
+                    frame.outcomes.push(outcome);
+                }
+            }
+            let peer = || Peer::Map(self.stored.name.clone(), *id);
+            shared
+                .effects
+                .extend(frames.into_iter().map(|frame| Effect::Send(peer(), frame)));
+        }
+        self.maps.values().map(|map| map.status_at).min()
+    }
+
+    /// Gives work to idle workers, the most recently used first, so that the others time out.
+    pub(super) fn dispatch(&mut self, shared: &mut Shared) {
+        if self.n_waiting() == 0 {
+            return;
+        }
+        let idle = self
+            .workers
+            .iter()
+            .filter(|(_, worker)| worker.is_available());
+        let mut idle: Vec<(Timestamp, TaskId)> =
+            idle.map(|(task, it)| (it.since, task.clone())).collect();
+        idle.sort();
+        while let Some((_, task)) = idle.pop()
+            && let Some(batch) = self.take_batch()
+            && let Some(worker) = self.workers.get_mut(&task)
+        {
+            let items = batch.iter().map(|job| job.item.clone()).collect();
+            (worker.batch, worker.since) = (batch, shared.now);
+            shared.effects.push(Effect::Send(
+                Peer::Worker(task),
+                Frame {
+                    items,
+                    ..Frame::default()
+                },
+            ));
+        }
+    }
+
+    /// One call, else one event, else items of the next map in turn.
+    fn take_batch(&mut self) -> Option<VecDeque<Job>> {
+        if let Some(job) = self.calls.pop_if(|_| true).or_else(|| self.take_event()) {
+            return Some([job].into());
+        }
+        let startable = self.maps.iter().filter(|(_, map)| map.n_startable() > 0);
+        self.last_map = startable
+            .map(|(id, _)| *id)
+            .min_by_key(|id| (*id <= self.last_map, *id))?;
+        let map = self.maps.get_mut(&self.last_map)?;
+        let by_time = self
+            .scaling
+            .mean
+            .map_or(1, |mean| BATCH_TIME.as_nanos() / mean.as_nanos().max(1));
+        let share = map.queue.len().div_ceil(self.workers.len().max(1));
+        Some(map.take_batch((by_time.min(BATCH_MAX) as usize).min(share)))
+    }
+
+    /// Returns jobs to the front of their queues.
+    pub(super) fn requeue(&mut self, jobs: VecDeque<Job>) {
+        for job in jobs.into_iter().rev() {
+            match job.origin {
+                Origin::Call { .. } => {
+                    self.calls.len += job.item.payload.len();
+                    self.calls.queue.push_front(job);
+                }
+                Origin::Event(number) => self.events.ready.push_front(number),
+                Origin::Map { map, .. } => {
+                    if let Some(map) = self.maps.get_mut(&map) {
+                        map.queue.push_front(job);
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn finish(&mut self, job: &Job, mut outcome: Outcome, shared: &mut Shared) {
+        shared.counters.calls += 1;
+        shared.counters.errors += u64::from(outcome.is_error);
+        self.last_error = outcome.is_error.then(|| (shared.now, outcome.summary()));
+        match job.origin {
+            Origin::Call { reply, .. } => shared.effects.push(Effect::Respond(reply, Ok(outcome))),
+            Origin::Event(number) => self.finish_event(number, &outcome, shared),
+            Origin::Map { map, .. } => {
+                if let Some(map) = self.maps.get_mut(&map) {
+                    outcome.index = job.item.index;
+                    map.open = (map.open.0 - 1, map.open.1 - job.item.payload.len());
+                    map.unread_len += outcome.len();
+                    map.outcomes.push(outcome);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! What users see of a function, and why it waits or fails.
+
+use allotment_framework_sdk::Timestamp;
+use allotment_framework_sdk::runtime::{Explanation, Query, RECENT};
+use allotment_framework_sdk::security::{Caller, Object, Right};
+
+use super::definitions::routes;
+use super::function::Function;
+use super::workers::Phase;
+use super::{Core, Counters, Shared};
+use crate::definition::FunctionView;
+use crate::trigger::Trigger;
+
+/// What is wrong with a function.
+struct Problem {
+    state: &'static str,
+    headline: String,
+    next: String,
+    since: Option<Timestamp>,
+}
+
+/// The values of the metrics.
+#[derive(Debug, Default)]
+pub(crate) struct Stats {
+    pub(crate) functions: usize,
+    pub(crate) workers: usize,
+    pub(crate) waiting: usize,
+    pub(crate) failed_events: usize,
+    pub(crate) counters: Counters,
+}
+
+impl Function {
+    /// Why work waits, and what to do about it.
+    pub(super) fn wait_reason(&self, shared: &Shared) -> String {
+        let name = self.name();
+        if let Some(limit) = self
+            .definition()
+            .workers_max
+            .filter(|it| self.workers.len() >= *it as usize)
+        {
+            return format!(
+                "function {name} is at its limit of {limit} workers; raise it with --max-workers"
+            );
+        }
+        if let Some(worker) = self
+            .workers
+            .values()
+            .find(|worker| worker.phase == Phase::Starting)
+        {
+            return format!("a worker is starting on {}", worker.hostname);
+        }
+        if !shared.is_connected {
+            return "no master is reachable, so no worker can start; see `allot master check`"
+                .to_owned();
+        }
+        if let Some((_, failure)) = self
+            .start_failures
+            .last
+            .as_ref()
+            .filter(|_| self.workers.is_empty())
+        {
+            return failure.clone();
+        }
+        match shared.plan.reason(name) {
+            Some(reason)
+                if reason.kind == "no-agent"
+                    && !shared.plan.agents.is_empty()
+                    && shared.capable_agents().next().is_none() =>
+            {
+                "no agent is new enough to run functions; upgrade the agents".to_owned()
+            }
+            Some(reason) => format!("{}; {}", reason.cause.trim_end_matches('.'), reason.advice),
+            None if self.scaling.wanted == 0 => "its workers are busy".to_owned(),
+            None => format!(
+                "it waits for {} in role {}; see `allot node list`",
+                self.resources(),
+                self.role
+            ),
+        }
+    }
+
+    /// Errors can quote payloads, so `is_member` decides whether they are shown.
+    fn problem(&self, shared: &Shared, is_member: bool) -> Option<Problem> {
+        let name = self.name();
+        let failing = |headline: String, next: String, since| Problem {
+            state: "failed",
+            headline,
+            next,
+            since,
+        };
+        let is_recent = |(at, _): &&(Timestamp, String)| shared.now.since(*at) < RECENT;
+        if self.n_waiting() > 0 {
+            let (headline, since) = (self.wait_reason(shared), self.scaling.wanted_since);
+            return Some(Problem {
+                state: "waiting",
+                headline,
+                next: String::new(),
+                since,
+            });
+        }
+        if let Some(problem) = self.triggers.problem() {
+            let headline = if is_member {
+                problem
+            } else {
+                "a trigger fails".to_owned()
+            };
+            return Some(failing(
+                headline,
+                "It is tried again until it works.".to_owned(),
+                None,
+            ));
+        }
+        if let Some((at, error)) = self.last_error.as_ref().filter(is_recent) {
+            let detail = if is_member {
+                format!(": {error}")
+            } else {
+                String::new()
+            };
+            let next = format!("Run `allot function logs {name}`.");
+            return Some(failing(
+                format!("its latest call failed{detail}"),
+                next,
+                Some(*at),
+            ));
+        }
+        let n_failed = self.events.failed.len();
+        (n_failed > 0).then(|| {
+            let next = format!("Run `allot function failed {name}`.");
+            failing(
+                format!("events that have exhausted their retries: {n_failed}"),
+                next,
+                None,
+            )
+        })
+    }
+
+    fn view(&self, shared: &Shared, caller: &Caller) -> FunctionView {
+        let is_member = caller.can(Right::Run, Object::Role(self.role.as_str()));
+        let mut definition = self.definition().clone();
+        if !is_member {
+            definition.environment.clear();
+            for trigger in &mut definition.triggers {
+                if let Trigger::Schedule { input, .. } = trigger {
+                    *input = None;
+                }
+            }
+        }
+        let base = shared.settings.public_url();
+        FunctionView {
+            name: self.name().to_owned(),
+            definition,
+            revision: self.stored.revision,
+            modified: Timestamp::from_millis(self.stored.modified_millis).as_secs_f64(),
+            code_len: self.stored.code_len,
+            workers: self.workers.len(),
+            waiting: self.n_waiting() + self.events.delayed.len(),
+            failed_events: self.events.failed.len(),
+            problem: self
+                .problem(shared, is_member)
+                .map(|problem| problem.headline),
+            urls: routes(&self.stored)
+                .map(|(api, _)| (api.to_owned(), format!("{base}/http/{api}/")))
+                .collect(),
+        }
+    }
+}
+
+impl Core {
+    fn visible(&self, name: Option<&str>, caller: &Caller) -> Vec<&Function> {
+        let mut functions: Vec<_> = match name {
+            Some(name) => Vec::from_iter(self.functions.get(name)),
+            None => self.functions.values().collect(),
+        };
+        functions.retain(|function| caller.can(Right::View, Object::Role(function.role.as_str())));
+        functions
+    }
+
+    /// One function, or all that the caller may see.
+    pub(crate) fn views(&self, name: Option<&str>, caller: &Caller) -> Vec<FunctionView> {
+        self.visible(name, caller)
+            .iter()
+            .map(|function| function.view(&self.shared, caller))
+            .collect()
+    }
+
+    pub(super) fn explanations(&self, query: &Query) -> Vec<Explanation> {
+        let subject = query.subject.as_deref();
+        let name = subject.map(|subject| subject.strip_prefix("function/").unwrap_or(subject));
+        let explain = |function: &Function| {
+            let is_member = query
+                .caller
+                .can(Right::Run, Object::Role(function.role.as_str()));
+            let problem = function.problem(&self.shared, is_member).or_else(|| {
+                let (state, headline) = match function.workers.len() {
+                    0 => (
+                        "idle",
+                        "it has no workers; the next call starts one".to_owned(),
+                    ),
+                    n => ("running", format!("nothing waits; workers: {n}")),
+                };
+                name.map(|_| Problem {
+                    state,
+                    headline,
+                    next: String::new(),
+                    since: None,
+                })
+            })?;
+            let title = if problem.state == "failed" {
+                "failing"
+            } else {
+                problem.state
+            };
+            Some(Explanation {
+                title: format!("function {} is {title}", function.name()),
+                extent: format!(
+                    "{} waiting, {} workers",
+                    function.n_waiting(),
+                    function.workers.len()
+                ),
+                next: problem.next,
+                since: problem.since.map(Timestamp::as_secs_f64),
+                ..Explanation::new(
+                    "function",
+                    function.name(),
+                    problem.state,
+                    &problem.headline,
+                )
+            })
+        };
+        self.visible(name, &query.caller)
+            .into_iter()
+            .filter_map(explain)
+            .collect()
+    }
+
+    pub(crate) fn stats(&self) -> Stats {
+        let sum = |count: fn(&Function) -> usize| self.functions.values().map(count).sum();
+        Stats {
+            functions: self.functions.len(),
+            workers: sum(|function| function.workers.len()),
+            waiting: sum(Function::n_waiting),
+            failed_events: sum(|function| function.events.failed.len()),
+            counters: self.shared.counters,
+        }
+    }
+}

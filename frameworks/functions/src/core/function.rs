@@ -1,0 +1,141 @@
+//! One function: what is stored, what waits, and who works on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_framework_sdk::{AgentId, Role, TaskId, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::Shared;
+use super::dispatch::{Calls, Map};
+use super::events::Events;
+use super::scaling::Scaling;
+use super::triggers::Triggers;
+use super::workers::{StartFailures, Worker};
+use crate::definition::{Code, Definition};
+
+/// How long a temporary function outlives its last map, whose client may be reconnecting.
+const TEMPORARY_FOR: Duration = Duration::from_secs(60);
+
+/// The record `function/NAME`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Stored {
+    pub(crate) name: String,
+    /// Distinguishes it from earlier functions of that name.
+    pub(crate) id: u64,
+    pub(crate) revision: u64,
+    /// Its role is always set.
+    pub(crate) definition: Definition,
+    /// Who changed it last.
+    pub(crate) owner: Option<String>,
+    /// The account of its workers; `None`: the framework's user.
+    pub(crate) host_user: Option<String>,
+    pub(crate) modified_millis: u64,
+    pub(crate) code_len: u64,
+}
+
+impl Stored {
+    pub(super) const fn is_image(&self) -> bool {
+        matches!(self.definition.code, Code::Image { .. })
+    }
+
+    pub(crate) fn role(&self) -> &str {
+        self.definition.role.as_deref().unwrap_or("*")
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Function {
+    pub(super) stored: Arc<Stored>,
+    pub(super) role: Role,
+    pub(super) calls: Calls,
+    pub(super) events: Events,
+    pub(super) maps: BTreeMap<u64, Map>,
+    /// The map that got the latest batch.
+    pub(super) last_map: u64,
+    /// When a map last ended, or the function was loaded.
+    pub(super) mapped: Timestamp,
+    pub(super) workers: BTreeMap<TaskId, Worker>,
+    pub(super) start_failures: StartFailures,
+    /// The agents that have resolved its image's tag since the last update.
+    pub(super) pulled: BTreeSet<AgentId>,
+    pub(super) scaling: Scaling,
+    pub(super) triggers: Triggers,
+    /// The latest failed call, unless one has succeeded since.
+    pub(super) last_error: Option<(Timestamp, String)>,
+    /// When [`Self::settle`] has something to do.
+    pub(super) deadline: Option<Timestamp>,
+}
+
+impl Function {
+    pub(super) fn new(stored: Arc<Stored>, role: Role, now: Timestamp) -> Self {
+        Self {
+            stored,
+            role,
+            calls: Calls::default(),
+            events: Events::default(),
+            maps: BTreeMap::new(),
+            last_map: 0,
+            mapped: now,
+            workers: BTreeMap::new(),
+            start_failures: StartFailures::default(),
+            pulled: BTreeSet::new(),
+            scaling: Scaling::default(),
+            triggers: Triggers::default(),
+            last_error: None,
+            deadline: None,
+        }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.stored.name
+    }
+
+    pub(super) fn definition(&self) -> &Definition {
+        &self.stored.definition
+    }
+
+    /// The key of one of its records.
+    pub(super) fn key(&self, kind: &str, rest: impl std::fmt::Display) -> String {
+        format!("function/{}/{kind}/{rest}", self.name())
+    }
+
+    /// The calls, events and map items that a free worker could start.
+    pub(super) fn n_waiting(&self) -> usize {
+        let items: usize = self.maps.values().map(Map::n_startable).sum();
+        self.calls.queue.len() + self.events.ready.len() + items
+    }
+
+    fn abandoned_at(&self) -> Option<Timestamp> {
+        (self.definition().temporary && self.maps.is_empty()).then(|| self.mapped + TEMPORARY_FOR)
+    }
+
+    pub(super) fn is_abandoned(&self, now: Timestamp) -> bool {
+        self.abandoned_at().is_some_and(|at| at <= now)
+    }
+
+    pub(super) fn settle(&mut self, shared: &mut Shared) {
+        let triggers = self.run_triggers(shared);
+        self.expire_workers(shared);
+        let events = self.advance_events(shared);
+        self.dispatch(shared);
+        self.throttle(shared);
+        let scaling = self.scale(shared.now);
+        let maps = self.send_statuses(shared);
+        let workers = self
+            .workers
+            .values()
+            .filter_map(|it| it.deadline(shared))
+            .min();
+        let deadlines = [
+            triggers,
+            events,
+            scaling,
+            maps,
+            workers,
+            self.abandoned_at(),
+        ];
+        self.deadline = deadlines.into_iter().flatten().min();
+    }
+}

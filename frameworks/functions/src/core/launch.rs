@@ -1,0 +1,311 @@
+//! A worker as a task. The agent's own `allot` wraps the runtime's command.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use allotment_framework_sdk::api::ContainerInfo;
+use allotment_framework_sdk::demand::{PRIORITY_INTERACTIVE, RunTime, TaskPolicy};
+use allotment_framework_sdk::proto::mesos::{Parameter, container_info};
+use allotment_framework_sdk::proto::usage::OWNER_LABEL;
+use allotment_framework_sdk::{Command, Extras, Name, Offer, Resources, Task, TaskId, Uri};
+use ring::hmac;
+
+use super::function::{Function, Stored};
+use super::workers::{Phase, Worker};
+use super::{Settings, Shared};
+use crate::definition::{Code, REGION};
+use crate::link::Outcome;
+use crate::runtimes::Runtime;
+use crate::worker::{self, Client};
+
+/// The memory of the wrapper, beside the function's.
+const WRAPPER_MIB: u32 = 16;
+/// The longest that a preemption or drain waits for a running call.
+const GRACE_MAX: Duration = Duration::from_secs(30);
+
+/// Signs the paths at which workers connect and agents fetch code. The key lasts for one term.
+#[derive(Debug, Clone)]
+pub(crate) struct Signer(pub(crate) hmac::Key);
+
+impl Signer {
+    fn sign(&self, path: &str) -> String {
+        format!(
+            "{path}/{}",
+            hex::encode(hmac::sign(&self.0, path.as_bytes()))
+        )
+    }
+
+    pub(crate) fn verify(&self, signed: &str) -> bool {
+        let (path, tag) = signed.rsplit_once('/').unwrap_or_default();
+        hex::decode(tag).is_ok_and(|tag| hmac::verify(&self.0, path.as_bytes(), &tag).is_ok())
+    }
+}
+
+impl Settings {
+    /// The framework's URL for ordinary HTTP clients.
+    pub(crate) fn public_url(&self) -> String {
+        match self.authorities {
+            Some(_) => self.url.replacen("http://", "https://", 1),
+            None => self.url.clone(),
+        }
+    }
+
+    /// Where an archive can be downloaded without credentials.
+    pub(crate) fn code_url(&self, function: &Stored, hash: &str) -> String {
+        let path = format!(
+            "/v1/function-code/{}/{hash}",
+            crate::archive::hash(function.role().as_bytes())
+        );
+        self.public_url() + &self.signer.sign(&path)
+    }
+}
+
+fn exec(program: &str, arguments: &[String]) -> Command {
+    Command::Exec {
+        program: program.to_owned(),
+        arguments: arguments.to_vec(),
+    }
+}
+
+/// An image's command as Docker would run it.
+fn in_image(
+    image: &str,
+    entrypoint: &[String],
+    command: &[String],
+    workdir: Option<&str>,
+) -> Command {
+    let (program, arguments) = entrypoint
+        .split_first()
+        .map_or((None, &[][..]), |(first, rest)| {
+            (Some(first.as_str()), rest)
+        });
+    let parameters = [("entrypoint", program), ("workdir", workdir)]
+        .into_iter()
+        .filter_map(|(key, value)| {
+            Some(Parameter {
+                key: key.to_owned(),
+                value: value?.to_owned(),
+            })
+        });
+    let docker = container_info::DockerInfo {
+        image: image.to_owned(),
+        parameters: parameters.collect(),
+        ..Default::default()
+    };
+    let container = ContainerInfo {
+        r#type: container_info::Type::Docker.into(),
+        docker: Some(docker),
+        ..Default::default()
+    };
+    Command::InContainer {
+        command: Box::new(Command::OfImage {
+            arguments: [arguments, command].concat(),
+        }),
+        container: Box::new(container),
+    }
+}
+
+impl Function {
+    pub(super) fn resources(&self) -> Resources {
+        let definition = self.definition();
+        let (cpus, mem) = (
+            definition.worker_cpus(),
+            definition.memory_mib + WRAPPER_MIB,
+        );
+        format!("cpus:{cpus:.3};mem:{mem}")
+            .parse()
+            .unwrap_or(Resources::EMPTY)
+    }
+
+    /// A caller who waits for the first worker comes before the role's batch jobs.
+    pub(super) fn priority(&self) -> i32 {
+        let is_awaited = self.workers.is_empty() && !self.calls.queue.is_empty();
+        if is_awaited { PRIORITY_INTERACTIVE } else { 0 }
+    }
+
+    fn command(&self, settings: &Settings) -> Result<(Command, Client), String> {
+        let definition = self.definition();
+        if let Code::Image {
+            name,
+            entrypoint,
+            command,
+            workdir,
+        } = &definition.code
+        {
+            return Ok((
+                in_image(name, entrypoint, command, workdir.as_deref()),
+                Client::Own,
+            ));
+        }
+        let handler = std::slice::from_ref(&definition.handler);
+        Ok(match settings.runtimes.get(&definition.runtime)? {
+            Runtime::Python(program) => (exec(&program, &[]), Client::Python),
+            Runtime::Node => (exec("node", &[]), Client::Node),
+            Runtime::Bootstrap => (exec("./bootstrap", &[]), Client::Own),
+            Runtime::Executable => (exec(&format!("./{}", definition.handler), &[]), Client::Own),
+            Runtime::Image(image) => (in_image(&image, &[], handler, None), Client::Own),
+            Runtime::Command(words) => {
+                let (program, arguments) =
+                    words.split_first().ok_or("the runtime has no command")?;
+                (exec(program, &[arguments, handler].concat()), Client::Own)
+            }
+            Runtime::MapCommand => {
+                let words: Vec<String> =
+                    serde_json::from_str(&definition.handler).unwrap_or_default();
+                let (program, arguments) = words
+                    .split_first()
+                    .ok_or("the handler is not a JSON array of strings")?;
+                (exec(program, arguments), Client::Command)
+            }
+        })
+    }
+
+    /// Gives the command a current image, or else a private `/tmp` as on Lambda.
+    fn confined(&self, mut command: Command, offer: &Offer) -> Command {
+        let is_in_tmp =
+            matches!(&command, Command::Exec { program, .. } if program.starts_with("/tmp/"));
+        if let Command::InContainer { container, .. } = &mut command
+            && let Some(docker) = &mut container.docker
+        {
+            docker.force_pull_image =
+                Some(self.stored.is_image() && !self.pulled.contains(&offer.agent));
+        } else if !is_in_tmp && !self.definition().needs_host_tmp() {
+            let container = ContainerInfo {
+                r#type: container_info::Type::Mesos.into(),
+                prefer_private_tmp: Some(true),
+                ..Default::default()
+            };
+            command = Command::InContainer {
+                command: Box::new(command),
+                container: Box::new(container),
+            };
+        }
+        command
+    }
+
+    fn environment(
+        &self,
+        task: &TaskId,
+        client: Client,
+        settings: &Settings,
+    ) -> BTreeMap<String, String> {
+        let (definition, name) = (self.definition(), self.name());
+        let orders = worker::Orders {
+            url: settings.url.clone(),
+            path: settings
+                .signer
+                .sign(&format!("/v1/function-workers/{task}")),
+            authorities: settings.authorities.clone(),
+            function: name.to_owned(),
+            timeout_secs: definition.timeout_secs,
+            memory_mib: definition.memory_mib,
+            has_archive: matches!(definition.code, Code::Zip(_)),
+            client,
+        };
+        let region = ["AWS_REGION", "AWS_DEFAULT_REGION"]
+            .iter()
+            .find_map(|it| definition.environment.get(*it));
+        let region = region.map_or(REGION, String::as_str);
+        let defaults = [
+            ("AWS_REGION", region.to_owned()),
+            ("AWS_DEFAULT_REGION", region.to_owned()),
+            ("AWS_LAMBDA_FUNCTION_NAME", name.to_owned()),
+            ("AWS_LAMBDA_FUNCTION_VERSION", "$LATEST".to_owned()),
+            (
+                "AWS_LAMBDA_FUNCTION_MEMORY_SIZE",
+                definition.memory_mib.to_string(),
+            ),
+            ("AWS_LAMBDA_INITIALIZATION_TYPE", "on-demand".to_owned()),
+            ("AWS_LAMBDA_LOG_GROUP_NAME", format!("/aws/lambda/{name}")),
+            ("AWS_LAMBDA_LOG_STREAM_NAME", task.to_string()),
+            // Lambda always has credentials in the environment, so its SDKs never ask the host.
+            ("AWS_EC2_METADATA_DISABLED", "true".to_owned()),
+            ("TZ", "UTC".to_owned()),
+            ("_HANDLER", definition.handler.clone()),
+        ];
+        // The command of a map is no Lambda function, and keeps the agent's settings.
+        let defaults = defaults
+            .into_iter()
+            .filter(|(_, value)| client != Client::Command && !value.is_empty());
+        let mut env: BTreeMap<_, _> = defaults
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect();
+        env.extend(definition.environment.clone());
+        env.insert(
+            worker::ORDERS.to_owned(),
+            serde_json::to_string(&orders).unwrap_or_default(),
+        );
+        env
+    }
+
+    /// Adds a worker, and returns its task.
+    pub(super) fn launch(
+        &mut self,
+        offer: &Offer,
+        extras: &mut Extras,
+        shared: &mut Shared,
+    ) -> Option<Task> {
+        let (command, client) = match self.command(&shared.settings) {
+            Ok(found) => found,
+            Err(error) => {
+                self.fail_waiting(&Outcome::error("Runtime.InvalidEntrypoint", &error), shared);
+                return None;
+            }
+        };
+        let command = self.confined(command, offer);
+        let id = TaskId::parse(&format!(
+            "function.{}.{:012x}",
+            self.name(),
+            shared.random.u64(..1 << 48)
+        ))
+        .ok()?;
+        let timeout = Duration::from_secs(self.definition().timeout_secs.into());
+        let mut task = Task::new(id.clone(), self.resources(), command);
+        task.name = format!("function {}", self.name());
+        task.env = self.environment(&id, client, &shared.settings);
+        task.kill_grace = Some(timeout.min(GRACE_MAX) + Duration::from_secs(1));
+        if let Code::Zip(hash) = &self.definition().code {
+            task.uris.push(Uri {
+                value: shared.settings.code_url(&self.stored, hash),
+                executable: false,
+                extract: false,
+                cache: true,
+                output_file: Some(worker::ARCHIVE.to_owned()),
+            });
+        }
+        task.labels.extend(
+            self.stored
+                .owner
+                .clone()
+                .map(|owner| (OWNER_LABEL.to_owned(), owner)),
+        );
+        let policy = TaskPolicy {
+            priority: self.priority(),
+            run_time: RunTime::Unknown,
+            demand: Some(self.name().to_owned()),
+            budget: None,
+        };
+        policy.write(&mut task.labels);
+        let extras = extras.task(&id);
+        extras.host_user.clone_from(&self.stored.host_user);
+        extras.limits.insert(Name::CPUS, f64::INFINITY);
+        extras.wrapper = vec![worker::COMMAND.to_owned(), "--".to_owned()];
+        let worker = Worker {
+            agent: offer.agent.clone(),
+            hostname: offer.hostname.clone(),
+            phase: Phase::Starting,
+            is_retiring: false,
+            is_running: false,
+            batch: VecDeque::new(),
+            launched: shared.now,
+            start_time: Duration::ZERO,
+            since: shared.now,
+            timeout,
+        };
+        self.workers.insert(id, worker);
+        self.scaling.wanted -= 1;
+        self.scaling.wanted_since = Some(shared.now);
+        shared.counters.launches += 1;
+        Some(task)
+    }
+}

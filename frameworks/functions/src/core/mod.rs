@@ -1,0 +1,434 @@
+//! All decisions of the framework, without I/O.
+//!
+//! - `function`: one function's state. `definitions`: creating, changing and deleting it.
+//! - `dispatch`: calls and maps, and their batches. `events`: the durable queue.
+//! - `workers`: a worker's life. `launch`: its task. `scaling`: how many. `offers`: where.
+//! - `sharing`: when workers make way for other work.
+//! - `triggers`: schedules, directories and buckets. `explain`: views and `allot why`.
+
+mod definitions;
+mod dispatch;
+mod events;
+mod explain;
+mod function;
+mod launch;
+mod offers;
+mod scaling;
+mod sharing;
+#[cfg(test)]
+mod tests;
+mod triggers;
+mod workers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_framework_sdk::runtime::{
+    Entries as Records, Explanation, Failure, Framework, Input, InputOf, KeyValue, Query,
+    RequestId, Start, StepOf,
+};
+use allotment_framework_sdk::{Call, Event, Extras, FrameworkId, Plan, Role, TaskId, Timestamp};
+use anyhow::Context as _;
+
+pub(crate) use self::definitions::{Change, not_found};
+use self::function::Function;
+pub(crate) use self::function::Stored;
+pub(crate) use self::launch::Signer;
+pub(crate) use self::sharing::Survey;
+use self::sharing::Surveying;
+pub(crate) use self::triggers::{ENTRIES_MAX, Entries, Entry, Scan, watch_key};
+pub(crate) use self::workers::function_of;
+use crate::link::{Frame, Item, Outcome};
+use crate::runtimes::Runtimes;
+
+const FRAMEWORK_KEY: &str = "framework";
+const RECONCILE_EVERY: Duration = Duration::from_secs(60);
+
+/// What the core is told at its start.
+#[derive(Debug, Clone)]
+pub(crate) struct Settings {
+    /// Where workers connect, as `http://host:port`.
+    pub(crate) url: String,
+    /// The cluster's CA certificates, on a secured cluster.
+    pub(crate) authorities: Option<String>,
+    pub(crate) signer: Signer,
+    pub(crate) runtimes: Runtimes,
+    pub(crate) idle_timeout: Duration,
+}
+
+/// The other end of a link.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Peer {
+    Worker(TaskId),
+    /// With its function's name.
+    Map(String, u64),
+}
+
+#[derive(Debug)]
+pub(crate) enum Request {
+    Define(Box<Change>),
+    /// For the function that the caller was authorized for, not a later one of that name.
+    On(Arc<Stored>, Action),
+}
+
+#[derive(Debug)]
+pub(crate) enum Action {
+    Remove,
+    Call(Item),
+    Enqueue(Item),
+    /// Queues the failed events again.
+    RetryFailed,
+    DeleteFailed,
+    Connect(Peer),
+}
+
+/// Only [`Action::Call`] has a real outcome.
+pub(crate) type Response = Result<Outcome, Failure>;
+
+#[derive(Debug)]
+pub(crate) enum Notice {
+    Received(Peer, Frame),
+    /// So many bytes of results have left for the client of a map.
+    Delivered(Peer, usize),
+    Closed(Peer),
+    Scanned(Scan, Result<Entries, String>),
+    /// An S3 server says that this key of this bucket has changed.
+    Hint(String, String),
+    Surveyed(Survey),
+    /// The new value of [`Settings::authorities`], during a CA rotation.
+    Trusted(Option<String>),
+}
+
+#[derive(Debug)]
+pub(crate) enum Effect {
+    Call(Call, Extras),
+    Respond(RequestId, Response),
+    Send(Peer, Frame),
+    Close(Peer),
+    Scan(Scan),
+    Survey,
+    /// Delete the log of the function with this [`Stored::id`].
+    Forget(u64),
+}
+
+/// Counts since this process became the leader.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Counters {
+    pub(crate) calls: u64,
+    pub(crate) errors: u64,
+    pub(crate) throttles: u64,
+    pub(crate) launches: u64,
+}
+
+/// What all functions use, and the output of the current turn.
+#[derive(Debug)]
+struct Shared {
+    now: Timestamp,
+    settings: Settings,
+    random: fastrand::Rng,
+    is_connected: bool,
+    plan: Plan,
+    /// The size of each role's queued and failed events.
+    events_len: BTreeMap<Role, usize>,
+    counters: Counters,
+    persist: Vec<KeyValue>,
+    effects: Vec<Effect>,
+}
+
+impl Shared {
+    fn call(&mut self, call: Call) {
+        if self.is_connected {
+            self.effects.push(Effect::Call(call, Extras::default()));
+        }
+    }
+
+    fn put(&mut self, key: String, value: &impl serde::Serialize) {
+        self.persist
+            .extend(serde_json::to_vec(value).ok().map(|json| (key, Some(json))));
+    }
+
+    fn delete(&mut self, key: String) {
+        self.persist.push((key, None));
+    }
+
+    fn request_id(&mut self) -> String {
+        let bytes = self.random.u128(..).to_be_bytes();
+        uuid::Builder::from_random_bytes(bytes)
+            .into_uuid()
+            .to_string()
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Core {
+    framework: Option<FrameworkId>,
+    functions: BTreeMap<String, Function>,
+    /// The functions that have routes in each API.
+    apis: BTreeMap<String, BTreeSet<String>>,
+    /// The functions that have triggers for each bucket.
+    buckets: BTreeMap<String, BTreeSet<String>>,
+    /// The number of functions in each role.
+    roles: BTreeMap<Role, usize>,
+    /// The functions that must be looked at before the turn ends.
+    dirty: BTreeSet<String>,
+    deadlines: BTreeSet<(Timestamp, String)>,
+    reconciled: Timestamp,
+    surveying: Surveying,
+    demand: offers::Demand,
+    shared: Shared,
+}
+
+impl Framework for Core {
+    type Settings = Settings;
+    type Stored = Records;
+    type Request = Request;
+    type Response = Response;
+    type Notice = Notice;
+    type Record = KeyValue;
+    type Effect = Effect;
+
+    fn load(settings: Settings, start: Start, mut records: Records) -> anyhow::Result<Self> {
+        let mut core = Self {
+            framework: None,
+            functions: BTreeMap::new(),
+            apis: BTreeMap::new(),
+            buckets: BTreeMap::new(),
+            roles: BTreeMap::new(),
+            dirty: BTreeSet::new(),
+            deadlines: BTreeSet::new(),
+            reconciled: start.now,
+            surveying: Surveying::Off,
+            demand: offers::Demand::new(start.role),
+            shared: Shared {
+                now: start.now,
+                settings,
+                random: fastrand::Rng::with_seed(start.seed),
+                is_connected: false,
+                plan: Plan::default(),
+                events_len: BTreeMap::new(),
+                counters: Counters::default(),
+                persist: Vec::new(),
+                effects: Vec::new(),
+            },
+        };
+        // A function's key is a prefix of the keys of its events and triggers, so it comes first.
+        records.sort();
+        for (key, value) in records {
+            let restored = core.restore(&key, value);
+            restored.with_context(|| format!("cannot read the stored record {key:?}"))?;
+        }
+        core.shared.persist.clear();
+        Ok(core)
+    }
+
+    fn id(&self) -> Option<&FrameworkId> {
+        self.framework.as_ref()
+    }
+
+    fn step(&mut self, now: Timestamp, input: InputOf<Self>) -> StepOf<Self> {
+        self.turn(now, vec![input])
+    }
+
+    fn step_all(&mut self, now: Timestamp, inputs: Vec<InputOf<Self>>) -> Vec<StepOf<Self>> {
+        vec![self.turn(now, inputs)]
+    }
+
+    fn next_deadline(&self) -> Option<Timestamp> {
+        let first = self.deadlines.first().map(|(at, _)| *at);
+        let loaded = (!self.dirty.is_empty()).then_some(self.shared.now);
+        let survey = match self.surveying {
+            Surveying::At(at) => Some(at),
+            Surveying::Off | Surveying::Asked => None,
+        };
+        [first, loaded, survey]
+            .into_iter()
+            .flatten()
+            .chain([self.reconciled + RECONCILE_EVERY])
+            .min()
+    }
+
+    fn explain(&mut self, _: Timestamp, query: &Query) -> Vec<Explanation> {
+        self.explanations(query)
+    }
+}
+
+impl Core {
+    fn restore(&mut self, key: &str, value: Vec<u8>) -> anyhow::Result<()> {
+        if key == FRAMEWORK_KEY {
+            self.framework = Some(serde_json::from_slice::<String>(&value)?.parse()?);
+            return Ok(());
+        }
+        let rest = key
+            .strip_prefix("function/")
+            .context("its kind is unknown")?;
+        let Some((name, part)) = rest.split_once('/') else {
+            return self.install(serde_json::from_slice(&value)?, BTreeMap::new());
+        };
+        let function = self
+            .functions
+            .get_mut(name)
+            .context("its function is missing")?;
+        match part.split_once('/').context("its key is malformed")? {
+            ("event", number) => function.restore_event(number.parse()?, value, &mut self.shared),
+            (kind, rest) => function.restore_trigger(kind, rest, &value),
+        }
+    }
+
+    fn turn(&mut self, now: Timestamp, inputs: Vec<InputOf<Self>>) -> StepOf<Self> {
+        self.shared.now = now;
+        for input in inputs {
+            match input {
+                Input::Event(event) => self.on_event(event),
+                Input::Plan(plan) => self.on_plan(plan),
+                Input::Request(id, request) => self.on_request(id, request),
+                Input::Notice(notice) => self.on_notice(notice),
+                Input::Removed(_) => {
+                    self.framework = None;
+                    self.shared.delete(FRAMEWORK_KEY.to_owned());
+                }
+                _ => {}
+            }
+        }
+        if now >= self.reconciled + RECONCILE_EVERY {
+            self.reconcile();
+        }
+        let due = self.deadlines.iter().take_while(|(at, _)| *at <= now);
+        self.dirty.extend(due.map(|(_, name)| name.clone()));
+        while let Some(name) = self.dirty.pop_first() {
+            self.settle(&name);
+        }
+        self.state_demand();
+        self.survey_if_due();
+        StepOf::<Self> {
+            persist: std::mem::take(&mut self.shared.persist),
+            then: std::mem::take(&mut self.shared.effects),
+        }
+    }
+
+    /// A function that is about to change, with what it needs for that.
+    fn touch(&mut self, name: &str) -> Option<(&mut Function, &mut Shared)> {
+        let function = self.functions.get_mut(name)?;
+        if !self.dirty.contains(name) {
+            self.dirty.insert(name.to_owned());
+        }
+        Some((function, &mut self.shared))
+    }
+
+    /// Does everything that is due for one function.
+    fn settle(&mut self, name: &str) {
+        let Some(function) = self.functions.get_mut(name) else {
+            return;
+        };
+        if function.is_abandoned(self.shared.now) {
+            return self.remove(name);
+        }
+        let (wanted, deadline) = (function.scaling.wanted, function.deadline);
+        function.settle(&mut self.shared);
+        if function.deadline != deadline {
+            if let Some(at) = deadline {
+                self.deadlines.remove(&(at, name.to_owned()));
+            }
+            self.deadlines
+                .extend(function.deadline.map(|at| (at, name.to_owned())));
+        }
+        let has_spare = function.workers.len() > 1;
+        if wanted + function.scaling.wanted > 0 {
+            self.demand.on_wanted(function, wanted);
+            self.make_room(name);
+        }
+        if has_spare {
+            self.schedule_survey();
+        }
+    }
+
+    fn on_event(&mut self, event: Event) {
+        match event {
+            Event::Subscribed { framework } => {
+                if self.framework.as_ref() != Some(&framework) {
+                    self.shared
+                        .put(FRAMEWORK_KEY.to_owned(), &framework.as_str());
+                    self.framework = Some(framework);
+                }
+                self.shared.is_connected = true;
+                self.demand.reset();
+                self.reconcile();
+            }
+            Event::Disconnected { .. } => self.shared.is_connected = false,
+            Event::Offers(offers) => self.on_offers(offers),
+            Event::InverseOffers(asked) => self.on_inverse_offers(asked),
+            Event::Update(update) => self.on_update(&update),
+            _ => {}
+        }
+    }
+
+    fn on_request(&mut self, id: RequestId, request: Request) {
+        let result = match request {
+            Request::Define(change) => self.define(*change),
+            Request::On(target, action) => {
+                let found = self
+                    .touch(&target.name)
+                    .filter(|(it, _)| it.stored.id == target.id);
+                match (found, action) {
+                    (None, _) => Err(not_found(&target.name)),
+                    (Some((function, shared)), Action::Call(item)) => {
+                        return function.on_call(id, item, shared);
+                    }
+                    (Some((function, shared)), Action::Enqueue(item)) => {
+                        function.enqueue(item, shared)
+                    }
+                    (Some((function, shared)), Action::Connect(peer)) => match peer {
+                        Peer::Worker(task) => function.on_connected(&task),
+                        Peer::Map(_, map) => function.open_map(map, shared.now),
+                    },
+                    (Some((function, shared)), Action::RetryFailed) => {
+                        function.retry_failed(shared);
+                        Ok(())
+                    }
+                    (Some((function, shared)), Action::DeleteFailed) => {
+                        function.delete_failed(shared);
+                        Ok(())
+                    }
+                    (Some(_), Action::Remove) => {
+                        self.remove(&target.name);
+                        Ok(())
+                    }
+                }
+            }
+        };
+        let response = result.map(|()| Outcome::default());
+        self.shared.effects.push(Effect::Respond(id, response));
+    }
+
+    fn on_notice(&mut self, notice: Notice) {
+        let name = match &notice {
+            Notice::Received(peer, _) | Notice::Delivered(peer, _) | Notice::Closed(peer) => {
+                match peer {
+                    Peer::Worker(task) => function_of(task),
+                    Peer::Map(name, _) => name,
+                }
+            }
+            Notice::Scanned(scan, _) => &scan.function.name,
+            Notice::Hint(bucket, key) => return self.on_hint(bucket, key),
+            Notice::Surveyed(survey) => return self.on_surveyed(survey),
+            Notice::Trusted(pem) => return self.shared.settings.authorities.clone_from(pem),
+        };
+        let Some((function, shared)) = self.touch(name) else {
+            return;
+        };
+        match notice {
+            Notice::Received(Peer::Worker(task), frame) => function.on_report(&task, frame, shared),
+            Notice::Received(Peer::Map(_, map), frame) => {
+                function.on_items(map, frame.items, shared)
+            }
+            Notice::Delivered(Peer::Map(_, map), len) => function.on_delivered(map, len),
+            Notice::Closed(Peer::Worker(task)) => function.on_disconnected(&task, shared),
+            Notice::Closed(Peer::Map(_, map)) => function.close_map(map, None, shared),
+            Notice::Scanned(scan, entries) => function.on_scanned(&scan, entries, shared),
+            Notice::Delivered(Peer::Worker(_), _)
+            | Notice::Hint(..)
+            | Notice::Surveyed(_)
+            | Notice::Trusted(_) => {}
+        }
+    }
+}

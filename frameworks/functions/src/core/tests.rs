@@ -1,0 +1,383 @@
+//! The core on virtual time, with the test as the master, the workers and the disk.
+
+use allotment_framework_sdk::cluster::{Blocked, Share};
+use allotment_framework_sdk::proto::features;
+use allotment_framework_sdk::types::Attribute;
+use allotment_framework_sdk::{AttributeValue, Offer, Resources};
+use ring::hmac;
+
+use super::*;
+use crate::definition::{Code, Definition};
+use crate::trigger::Trigger;
+
+struct Site {
+    core: Core,
+    now: Timestamp,
+    disk: BTreeMap<String, Vec<u8>>,
+    /// Each live worker's batch.
+    workers: BTreeMap<TaskId, Vec<Item>>,
+    responses: Vec<Response>,
+    scans: Vec<Scan>,
+}
+
+fn load(now: Timestamp, disk: &BTreeMap<String, Vec<u8>>) -> Core {
+    let settings = Settings {
+        url: "http://localhost:1".into(),
+        authorities: None,
+        signer: Signer(hmac::Key::new(hmac::HMAC_SHA256, b"key")),
+        runtimes: Runtimes::default(),
+        idle_timeout: Duration::from_secs(60),
+    };
+    let start = Start {
+        role: Role::star(),
+        seed: now.as_millis(),
+        now,
+    };
+    Core::load(settings, start, disk.clone().into_iter().collect()).unwrap()
+}
+
+impl Site {
+    /// With the function `f` in the role `a`.
+    fn new(triggers: Vec<Trigger>) -> Self {
+        let (now, disk) = (Timestamp::from_secs(1_000_000), BTreeMap::new());
+        let mut site = Self {
+            core: load(now, &disk),
+            now,
+            disk,
+            workers: BTreeMap::new(),
+            responses: Vec::new(),
+            scans: Vec::new(),
+        };
+        site.crash();
+        site.define("f", triggers);
+        site
+    }
+
+    fn define(&mut self, name: &str, triggers: Vec<Trigger>) {
+        let definition = Definition {
+            role: Some("a".into()),
+            code: Code::Zip("0".repeat(64)),
+            runtime: "provided".into(),
+            cpus: Some(1.0),
+            timeout_secs: 900,
+            triggers,
+            ..Definition::default()
+        };
+        let function = Stored {
+            name: name.into(),
+            id: 0,
+            revision: 0,
+            definition,
+            owner: None,
+            host_user: None,
+            modified_millis: 0,
+            code_len: 0,
+        };
+        let change = Change {
+            function,
+            previous: None,
+            baselines: BTreeMap::new(),
+        };
+        self.step(Input::Request(0, Request::Define(Box::new(change))));
+        self.responses.pop().unwrap().unwrap();
+    }
+
+    fn crash(&mut self) {
+        self.core = load(self.now, &self.disk);
+        self.workers.clear();
+        self.step(Input::Event(Event::Subscribed {
+            framework: "own".parse().unwrap(),
+        }));
+    }
+
+    fn step(&mut self, input: InputOf<Core>) {
+        let step = self.core.step(self.now, input);
+        for (key, value) in step.persist {
+            self.disk.remove(&key);
+            self.disk.extend(value.map(|value| (key, value)));
+        }
+        let mut launched = Vec::new();
+        for effect in step.then {
+            match effect {
+                Effect::Call(Call::Accept { tasks, .. }, _) => launched.extend(tasks),
+                Effect::Call(Call::Kill { task, .. }, _) => drop(self.workers.remove(&task)),
+                Effect::Send(Peer::Worker(task), frame) => {
+                    assert_eq!(self.workers.insert(task, frame.items), Some(Vec::new()));
+                }
+                Effect::Respond(_, response) => self.responses.push(response),
+                Effect::Scan(scan) => self.scans.push(scan),
+                _ => {}
+            }
+        }
+        for task in launched {
+            self.workers.insert(task.id.clone(), Vec::new());
+            self.report(
+                task.id,
+                Frame {
+                    is_ready: true,
+                    ..Frame::default()
+                },
+            );
+        }
+    }
+
+    fn report(&mut self, task: TaskId, frame: Frame) {
+        self.step(Input::Notice(Notice::Received(Peer::Worker(task), frame)));
+    }
+
+    fn wait(&mut self, secs: u64) {
+        let end = self.now + Duration::from_secs(secs);
+        while let Some(due) = self.core.next_deadline().filter(|due| *due <= end) {
+            assert!(due > self.now, "the core would spin");
+            self.now = due;
+            self.step(Input::Tick);
+        }
+        self.now = end;
+    }
+
+    fn ask(&mut self, name: &str, action: Action) {
+        self.step(Input::Request(
+            0,
+            Request::On(self.core.get(name).unwrap(), action),
+        ));
+    }
+
+    fn enqueue(&mut self, numbers: std::ops::Range<u32>) {
+        for n in numbers {
+            self.ask(
+                "f",
+                Action::Enqueue(Item {
+                    payload: n.to_string().into(),
+                    ..Item::default()
+                }),
+            );
+        }
+    }
+
+    /// Offers what the workers leave of four cores.
+    fn offer(&mut self) {
+        let value = AttributeValue::Text(features::WRAPPER.into());
+        self.step(Input::Event(Event::Offers(vec![Offer {
+            id: "offer".parse().unwrap(),
+            agent: "agent".parse().unwrap(),
+            hostname: "host".into(),
+            agent_url: String::new(),
+            role: "a".parse().unwrap(),
+            resources: format!("cpus:{};mem:4096", 4 - self.workers.len())
+                .parse()
+                .unwrap(),
+            attributes: vec![Attribute {
+                name: features::ATTRIBUTE.into(),
+                value,
+            }],
+            domain: None,
+            unavailability: None,
+        }])));
+    }
+
+    /// Each busy worker finishes its batch. Returns the payloads.
+    fn finish(&mut self, is_error: bool) -> Vec<bytes::Bytes> {
+        let mut done = Vec::new();
+        for (task, batch) in self
+            .workers
+            .clone()
+            .into_iter()
+            .filter(|(_, batch)| !batch.is_empty())
+        {
+            self.workers.insert(task.clone(), Vec::new());
+            let outcomes = vec![
+                Outcome {
+                    is_error,
+                    ..Outcome::default()
+                };
+                batch.len()
+            ];
+            self.report(
+                task,
+                Frame {
+                    outcomes,
+                    micros: 1_000_000,
+                    ..Frame::default()
+                },
+            );
+            done.extend(batch.into_iter().map(|item| item.payload));
+        }
+        done
+    }
+
+    fn full() -> Self {
+        let mut site = Self::new(Vec::new());
+        site.enqueue(0..40);
+        site.wait(1);
+        site.offer();
+        assert_eq!(site.workers.len(), 4);
+        site
+    }
+}
+
+#[test]
+fn workers_grow_with_the_backlog_and_shrink_to_zero() {
+    let mut site = Site::full();
+    while !site.finish(false).is_empty() {}
+    for n in 0..7 {
+        site.wait(10);
+        site.enqueue(n..n + 1);
+        assert_eq!(site.finish(false).len(), 1);
+    }
+    assert_eq!(site.workers.len(), 1);
+    site.wait(60);
+    site.offer();
+    assert!(site.workers.is_empty());
+}
+
+#[test]
+fn no_accepted_event_is_lost_across_crashes_and_lost_workers() {
+    for seed in 0..20 {
+        let (mut site, mut random) = (Site::new(Vec::new()), fastrand::Rng::with_seed(seed));
+        let mut done = Vec::new();
+        for n in 0..300 {
+            site.enqueue(n..(n + 1).min(60));
+            site.offer();
+            match random.u8(..8) {
+                0 => site.crash(),
+                1 => {
+                    if let Some((task, _)) = site.workers.pop_first() {
+                        site.step(Input::Notice(Notice::Closed(Peer::Worker(task))));
+                    }
+                }
+                2 => site.wait(1),
+                _ => done.extend(site.finish(false)),
+            }
+        }
+        assert_eq!(
+            (done.len(), BTreeSet::from_iter(&done).len()),
+            (60, 60),
+            "seed {seed}"
+        );
+        assert!(site.disk.keys().eq(["framework", "function/f"]));
+    }
+}
+
+#[test]
+fn a_failing_event_is_retried_after_one_and_two_minutes_and_then_kept() {
+    let mut site = Site::new(Vec::new());
+    site.enqueue(7..8);
+    let mut attempts = Vec::new();
+    for second in (0..600).step_by(10) {
+        site.crash();
+        site.offer();
+        attempts.extend(site.finish(true).iter().map(|_| second));
+        site.wait(10);
+    }
+    assert_eq!(attempts, [0, 60, 180]);
+    let failed = &site.core.failed_events("f", 0)[0];
+    assert_eq!((failed.attempts, failed.payload.as_str()), (3, "7"));
+    site.ask("f", Action::RetryFailed);
+    site.offer();
+    assert_eq!(site.finish(false), ["7"]);
+}
+
+#[test]
+fn a_call_without_a_worker_is_throttled_with_the_reason() {
+    let mut site = Site::new(Vec::new());
+    site.ask("f", Action::Call(Item::default()));
+    site.wait(29);
+    assert!(site.responses.is_empty());
+    site.wait(1);
+    let failure = site.responses.pop().unwrap().unwrap_err();
+    assert_eq!(failure.status, 429);
+    assert!(failure.message.contains("in role a"), "{failure:?}");
+}
+
+#[test]
+fn a_busy_function_makes_room_for_another_of_its_role() {
+    let mut site = Site::full();
+    site.define("g", Vec::new());
+    site.ask(
+        "g",
+        Action::Call(Item {
+            payload: "call".into(),
+            ..Item::default()
+        }),
+    );
+    site.wait(1);
+    site.finish(false);
+    site.offer();
+    assert!(site.finish(false).contains(&"call".into()));
+}
+
+#[test]
+fn busy_workers_give_way_only_to_work_that_could_use_their_resources() {
+    for (role, kind, dominant, n_left) in [
+        ("b", "reserved", 0.1, 1),
+        ("b", "reserved", 0.6, 4),
+        ("b", "too-large", 0.1, 4),
+        ("b", "limit", 0.1, 4),
+        ("a/web", "limit", 0.1, 1),
+    ] {
+        let mut site = Site::full();
+        let share = |role: &str, dominant| Share {
+            role: role.into(),
+            weight: 1.0,
+            dominant,
+            consumed: Resources::EMPTY,
+            guarantees: Resources::EMPTY,
+            limits: Vec::new(),
+        };
+        for _ in 0..6 {
+            site.wait(2);
+            let blocked = vec![Blocked {
+                framework: "batch".into(),
+                role: role.into(),
+                kind: kind.into(),
+            }];
+            let shares = vec![share("a", 0.4), share(role, dominant)];
+            let n_before = site.workers.len();
+            site.step(Input::Notice(Notice::Surveyed(Survey { blocked, shares })));
+            assert_eq!(site.finish(false).len(), n_before, "running calls finish");
+        }
+        assert_eq!(site.workers.len(), n_left, "{role} {kind} {dominant}");
+    }
+}
+
+#[test]
+fn a_schedule_fires_once_for_an_outage_and_never_twice() {
+    let mut site = Site::new(vec![Trigger::Schedule {
+        expression: "rate(1 minute)".into(),
+        input: None,
+    }]);
+    site.wait(60);
+    site.crash();
+    assert_eq!(site.core.stats().waiting, 1);
+    site.now = site.now + Duration::from_secs(600);
+    site.crash();
+    site.crash();
+    assert_eq!(site.core.stats().waiting, 2);
+}
+
+#[test]
+fn a_file_fires_once_it_is_stable_and_removal_leaves_no_records() {
+    let mut site = Site::new(vec![Trigger::Directory {
+        path: "/in".into(),
+        suffix: String::new(),
+    }]);
+    let list = |site: &mut Site, size| {
+        let entry = Entry {
+            size,
+            modified: String::new(),
+            etag: String::new(),
+        };
+        let scan = site.scans.pop().unwrap();
+        site.step(Input::Notice(Notice::Scanned(
+            scan,
+            Ok([("a".to_owned(), entry)].into()),
+        )));
+        site.wait(2);
+        site.core.stats().waiting
+    };
+    assert_eq!([1, 2, 2, 2].map(|size| list(&mut site, size)), [0, 0, 1, 1]);
+    site.crash();
+    assert_eq!([2, 2, 3, 3].map(|size| list(&mut site, size)), [1, 1, 1, 2]);
+    site.ask("f", Action::Remove);
+    assert!(site.disk.keys().eq(["framework"]));
+}

@@ -1,0 +1,419 @@
+//! A worker's life: its start, its reports, and what happens to its batch when it ends.
+//!
+//! Workers are soft state. A new leader kills the tasks that it does not know.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use allotment_framework_sdk::runtime::Failure;
+use allotment_framework_sdk::{AgentId, Call, Reason, TaskId, TaskState, Timestamp, Update};
+use http::StatusCode;
+
+use super::dispatch::{Job, Origin};
+use super::function::Function;
+use super::{Core, Effect, Peer, Shared};
+use crate::link::{Frame, Outcome};
+use crate::worker::{INIT_TIME, KILLED_MESSAGE, UNREACHABLE, timeout_message};
+
+/// A worker enforces timeouts itself. After this much more, it counts as hung.
+const SLACK: Duration = Duration::from_secs(10);
+/// How long a broken link waits for the status update that gives the cause.
+const CAUSE_WAIT: Duration = Duration::from_secs(3);
+const STOP_GRACE: Duration = Duration::from_secs(1);
+/// A map item fails after it has lost this many workers.
+const LOSSES_MAX: u8 = 10;
+/// Work fails after this many agents could not start a worker.
+const START_FAILURES_MAX: usize = 5;
+/// The pause after that, and how long the failures are remembered.
+const START_PAUSE: Duration = Duration::from_secs(1);
+const START_MEMORY: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Starting,
+    Ready,
+    /// Its link has broken, and its task's last update is awaited.
+    Disconnected {
+        was_ready: bool,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct Worker {
+    pub(super) agent: AgentId,
+    pub(super) hostname: String,
+    pub(super) phase: Phase,
+    /// It gets no more work, and stops when it has none.
+    pub(super) is_retiring: bool,
+    /// Its task is running, so it must soon be ready.
+    pub(super) is_running: bool,
+    pub(super) batch: VecDeque<Job>,
+    pub(super) launched: Timestamp,
+    /// How long it took to become ready.
+    pub(super) start_time: Duration,
+    /// When it last changed its phase, got a batch or reported a result.
+    pub(super) since: Timestamp,
+    /// The timeout of the definition that it runs.
+    pub(super) timeout: Duration,
+}
+
+/// Recent workers that ended before they were ready.
+#[derive(Debug, Default)]
+pub(super) struct StartFailures {
+    /// Further workers avoid these.
+    pub(super) agents: BTreeSet<AgentId>,
+    pub(super) last: Option<(Timestamp, String)>,
+    pub(super) paused_until: Option<Timestamp>,
+}
+
+/// Why a worker has ended.
+enum Cause {
+    /// The call that it ran is responsible.
+    Call(&'static str, String),
+    /// Its task failed in this way, so a call that it ran is probably responsible.
+    Failed(&'static str, String),
+    /// It was preempted, killed or lost with its agent.
+    Cluster(String),
+}
+
+/// The function that a worker's task belongs to.
+pub(crate) fn function_of(task: &TaskId) -> &str {
+    task.as_str().split('.').nth(1).unwrap_or_default()
+}
+
+impl Worker {
+    pub(super) fn is_available(&self) -> bool {
+        self.phase == Phase::Ready && !self.is_retiring && self.batch.is_empty()
+    }
+
+    pub(super) fn deadline(&self, shared: &Shared) -> Option<Timestamp> {
+        let hung = self.since + INIT_TIME + self.timeout * 2 + SLACK;
+        match self.phase {
+            Phase::Disconnected { .. } => Some(self.since + CAUSE_WAIT),
+            _ if !self.batch.is_empty() => Some(hung),
+            _ if self.is_retiring => Some(self.since),
+            Phase::Starting => self.is_running.then_some(hung),
+            Phase::Ready => Some(self.since + shared.settings.idle_timeout),
+        }
+    }
+}
+
+impl Function {
+    pub(super) fn on_connected(&self, task: &TaskId) -> Result<(), Failure> {
+        match self.workers.get(task) {
+            Some(worker) if worker.phase == Phase::Starting => Ok(()),
+            _ => Err(Failure::new(
+                StatusCode::GONE,
+                "this worker is no longer needed",
+            )),
+        }
+    }
+
+    pub(super) fn on_report(&mut self, task: &TaskId, frame: Frame, shared: &mut Shared) {
+        let Some(worker) = self.workers.get_mut(task) else {
+            return;
+        };
+        if let Some(error) = frame.error {
+            return self.lose(
+                task,
+                Cause::Failed("Runtime.InvalidEntrypoint", format!("{error:.1000}")),
+                shared,
+            );
+        }
+        worker.is_retiring |= frame.is_leaving;
+        if frame.is_ready && worker.phase == Phase::Starting {
+            (worker.phase, worker.since) = (Phase::Ready, shared.now);
+            worker.start_time = shared.now.since(worker.launched);
+            if !worker.is_retiring && self.stored.is_image() {
+                self.pulled
+                    .retain(|agent| shared.plan.agents.contains_key(agent));
+                self.pulled.insert(worker.agent.clone());
+            }
+            self.scaling.progressed = Some(shared.now);
+            if self.start_failures.agents.is_empty() {
+                self.start_failures.last = None;
+            }
+        }
+        let n_done = frame.outcomes.len().min(worker.batch.len());
+        let done: Vec<Job> = worker.batch.drain(..n_done).collect();
+        let n_kept = worker
+            .batch
+            .len()
+            .saturating_sub(frame.returned.try_into().unwrap_or(usize::MAX));
+        let returned = worker.batch.split_off(n_kept);
+        if n_done > 0 {
+            worker.since = shared.now;
+            self.scaling
+                .on_finished(n_done, Duration::from_micros(frame.micros), shared.now);
+        }
+        self.requeue(returned);
+        for (job, outcome) in done.iter().zip(frame.outcomes) {
+            self.finish(job, outcome, shared);
+        }
+    }
+
+    pub(super) fn on_disconnected(&mut self, task: &TaskId, shared: &Shared) {
+        let Some(worker) = self.workers.get_mut(task) else {
+            return;
+        };
+        if matches!(worker.phase, Phase::Disconnected { .. }) {
+            return;
+        }
+        let was_ready = worker.phase == Phase::Ready;
+        (worker.phase, worker.since) = (Phase::Disconnected { was_ready }, shared.now);
+        // The cause could not be pinned on one of several items, so they need not wait for it.
+        if worker.batch.len() > 1 {
+            let batch = std::mem::take(&mut worker.batch);
+            self.requeue_lost(batch);
+        }
+    }
+
+    fn requeue_lost(&mut self, mut batch: VecDeque<Job>) {
+        for job in &mut batch {
+            if let Origin::Map { losses, .. } = &mut job.origin {
+                *losses += 1;
+            }
+        }
+        self.requeue(batch);
+    }
+
+    /// Stops idle and retiring workers, and gives up on silent ones.
+    pub(super) fn expire_workers(&mut self, shared: &mut Shared) {
+        if self
+            .start_failures
+            .last
+            .as_ref()
+            .is_some_and(|(at, _)| shared.now.since(*at) > START_MEMORY)
+        {
+            self.start_failures = StartFailures::default();
+        }
+        let avoided = &mut self.start_failures.agents;
+        if !avoided.is_empty()
+            && self.workers.is_empty()
+            && shared.capable_agents().all(|it| avoided.contains(it))
+        {
+            avoided.clear();
+        }
+        if let Some(limit) = self.definition().workers_max {
+            let staying = self
+                .workers
+                .values_mut()
+                .filter(|worker| !worker.is_retiring);
+            staying
+                .skip(limit as usize)
+                .for_each(|worker| worker.is_retiring = true);
+        }
+        let has_work = self.n_waiting() > 0;
+        let due = self.workers.iter().filter(|(_, worker)| {
+            let is_needed = has_work && worker.is_available();
+            !is_needed && worker.deadline(shared).is_some_and(|at| at <= shared.now)
+        });
+        let due: Vec<_> = due
+            .map(|(task, worker)| {
+                let cause = match worker.phase {
+                    Phase::Disconnected { .. } => {
+                        Some(Cause::Cluster("its connection broke".to_owned()))
+                    }
+                    _ if !worker.batch.is_empty() => Some(Cause::Call(
+                        "Sandbox.Timedout",
+                        timeout_message(worker.timeout),
+                    )),
+                    Phase::Starting if !worker.is_retiring => Some(Cause::Failed(
+                        "Sandbox.Failure",
+                        "it did not become ready".to_owned(),
+                    )),
+                    Phase::Starting | Phase::Ready => None,
+                };
+                (task.clone(), cause)
+            })
+            .collect();
+        for (task, cause) in due {
+            match cause {
+                Some(cause) => self.lose(&task, cause, shared),
+                None => self.stop(&task, shared),
+            }
+        }
+    }
+
+    /// After a change of the definition: running calls finish, and new ones get new workers.
+    pub(super) fn replace_workers(&mut self) {
+        self.workers
+            .values_mut()
+            .for_each(|worker| worker.is_retiring = true);
+        self.start_failures = StartFailures::default();
+        self.pulled.clear();
+        (self.scaling.mean, self.last_error) = (None, None);
+    }
+
+    /// Stops and forgets a worker. Its batch is queued again.
+    pub(super) fn stop(&mut self, task: &TaskId, shared: &mut Shared) {
+        if let Some(worker) = self.workers.remove(task) {
+            kill(task, Some(worker.agent), shared);
+            self.requeue(worker.batch);
+        }
+    }
+
+    fn lose(&mut self, task: &TaskId, cause: Cause, shared: &mut Shared) {
+        let Some(worker) = self.workers.remove(task) else {
+            return;
+        };
+        kill(task, Some(worker.agent.clone()), shared);
+        let was_ready = matches!(
+            worker.phase,
+            Phase::Ready | Phase::Disconnected { was_ready: true }
+        );
+        let (kind, message, is_own) = match cause {
+            Cause::Failed(kind, message) if !was_ready && !worker.is_retiring => {
+                return self.on_start_failed(worker, kind, &message, shared);
+            }
+            Cause::Call(kind, message) | Cause::Failed(kind, message) => (kind, message, true),
+            Cause::Cluster(why) => (
+                "Sandbox.Failure",
+                format!("the worker on {} was lost: {why}", worker.hostname),
+                false,
+            ),
+        };
+        // A synchronous call may have had effects, so only its caller may repeat it.
+        let blamed = worker.batch.front().filter(|job| match job.origin {
+            Origin::Call { .. } => true,
+            Origin::Event(_) => is_own,
+            Origin::Map { losses, .. } => {
+                worker.batch.len() == 1 && (is_own || losses >= LOSSES_MAX)
+            }
+        });
+        match blamed {
+            Some(job) => self.finish(
+                job,
+                Outcome::error(kind, &job.item.attributed(&message)),
+                shared,
+            ),
+            None => self.requeue_lost(worker.batch),
+        }
+    }
+
+    fn on_start_failed(&mut self, worker: Worker, kind: &str, message: &str, shared: &mut Shared) {
+        let message = format!("a worker could not start on {}: {message}", worker.hostname);
+        let failures = &mut self.start_failures;
+        failures.agents.insert(worker.agent);
+        failures.last = Some((shared.now, message.clone()));
+        let has_hope = failures.agents.len() < START_FAILURES_MAX
+            && shared
+                .capable_agents()
+                .any(|agent| !failures.agents.contains(agent));
+        if has_hope || !self.workers.is_empty() {
+            return;
+        }
+        failures.agents.clear();
+        failures.paused_until = Some(shared.now + START_PAUSE);
+        self.fail_waiting(&Outcome::error(kind, &message), shared);
+    }
+
+    fn cause(&self, update: &Update, url: &str) -> Cause {
+        let said = update
+            .message
+            .as_deref()
+            .unwrap_or_else(|| update.state.as_str_name());
+        let said = format!("{said:.500}");
+        let exit = update
+            .exit
+            .and_then(|exit| exit.code.or_else(|| Some(128 + exit.signal?)));
+        match (update.state, exit) {
+            _ if update.reason == Some(Reason::ContainerLimitationMemory) => {
+                let limit = self.definition().memory_mib;
+                let message =
+                    format!("{KILLED_MESSAGE} (it needs more than its {limit} MiB of memory)");
+                Cause::Failed("Runtime.OutOfMemory", message)
+            }
+            (TaskState::TaskFailed, Some(137)) => {
+                Cause::Failed("Runtime.ExitError", KILLED_MESSAGE.to_owned())
+            }
+            (TaskState::TaskFailed, Some(code)) if code == i32::from(UNREACHABLE) => Cause::Failed(
+                "Sandbox.Failure",
+                format!(
+                    "it cannot connect to {url}; check --ip and --advertise of `allot functions`"
+                ),
+            ),
+            (TaskState::TaskFailed | TaskState::TaskError, _) => {
+                Cause::Failed("Sandbox.Failure", said)
+            }
+            _ => Cause::Cluster(said),
+        }
+    }
+}
+
+fn kill(task: &TaskId, agent: Option<AgentId>, shared: &mut Shared) {
+    shared
+        .effects
+        .push(Effect::Close(Peer::Worker(task.clone())));
+    shared.call(Call::Kill {
+        task: task.clone(),
+        agent,
+        grace: Some(STOP_GRACE),
+    });
+}
+
+impl Core {
+    pub(super) fn on_update(&mut self, update: &Update) {
+        let is_over = update.is_terminal()
+            || matches!(
+                update.state,
+                TaskState::TaskUnreachable | TaskState::TaskUnknown | TaskState::TaskGoneByOperator
+            );
+        let task = &update.task;
+        match self
+            .touch(function_of(task))
+            .filter(|(it, _)| it.workers.contains_key(task))
+        {
+            Some((function, shared)) if is_over => {
+                let cause = function.cause(update, &shared.settings.url);
+                function.lose(task, cause, shared);
+            }
+            Some((function, shared)) => {
+                if let Some(worker) = function.workers.get_mut(task) {
+                    worker.is_retiring |= update.state == TaskState::TaskKilling;
+                    if update.state == TaskState::TaskRunning && !worker.is_running {
+                        worker.is_running = true;
+                        if worker.phase == Phase::Starting {
+                            worker.since = shared.now;
+                        }
+                    }
+                }
+            }
+            None if is_over || update.state == TaskState::TaskKilling => {}
+            None => kill(task, update.agent.clone(), &mut self.shared),
+        }
+        if let Some(acknowledgement) = update.acknowledgement() {
+            self.shared.call(acknowledgement);
+        }
+    }
+
+    /// Asks about the workers that are known, and for the tasks that are not.
+    pub(super) fn reconcile(&mut self) {
+        self.reconciled = self.shared.now;
+        let workers = self
+            .functions
+            .values()
+            .flat_map(|function| &function.workers);
+        let known: Vec<_> = workers
+            .map(|(task, it)| (task.clone(), Some(it.agent.clone())))
+            .collect();
+        if !known.is_empty() {
+            self.shared.call(Call::Reconcile(known));
+        }
+        self.shared.call(Call::Reconcile(Vec::new()));
+    }
+
+    /// Lets the workers on an agent finish their calls and stop.
+    pub(super) fn leave(&mut self, is_leaving: impl Fn(&Worker) -> bool) {
+        for (name, function) in &mut self.functions {
+            for worker in function
+                .workers
+                .values_mut()
+                .filter(|worker| is_leaving(worker))
+            {
+                worker.is_retiring = true;
+                self.dirty.insert(name.clone());
+            }
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! What every API does for a caller: finds a function, stores code, and defines a function.
+//!
+//! `view` in a function's role shows it without its environment. Everything else needs `run` there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use allotment_framework_sdk::Role;
+use allotment_framework_sdk::runtime::Failure;
+use allotment_framework_sdk::security::{Caller, Certified, Door, Object, Peer, Right, teams};
+use axum::extract::{ConnectInfo, FromRequestParts};
+use bytes::Bytes;
+use http::StatusCode;
+use http::request::Parts;
+
+use super::lambda::Error;
+use super::{Leader, Process, scan};
+use crate::core::{Action, Change, Request, Scan, Stored, not_found, watch_key};
+use crate::definition::{Code, DEFINITION_LEN_MAX, Definition, FunctionView, check_name};
+use crate::link::Outcome;
+
+/// An authenticated request on the leader.
+pub(super) struct Visit {
+    pub(super) process: Arc<Process>,
+    pub(super) leader: Leader,
+    pub(super) caller: Caller,
+    pub(super) door: Door,
+    peer: Peer,
+}
+
+impl FromRequestParts<Arc<Process>> for Visit {
+    type Rejection = Error;
+
+    async fn from_request_parts(
+        request: &mut Parts,
+        process: &Arc<Process>,
+    ) -> Result<Self, Error> {
+        let known = &mut request.extensions;
+        let leader = known.remove().or_else(|| process.leading());
+        match (leader, known.remove(), known.remove(), known.remove()) {
+            (Some(leader), Some(caller), Some(door), Some(ConnectInfo(peer))) => Ok(Self {
+                process: Arc::clone(process),
+                leader,
+                caller,
+                door,
+                peer,
+            }),
+            _ => {
+                Err(Failure::unavailable("this process is no longer the leader; try again").into())
+            }
+        }
+    }
+}
+
+impl Visit {
+    fn may(&self, right: Right, role: &str) -> Result<(), Failure> {
+        let allowed = self.caller.may(right, Object::Role(role));
+        allowed.map_err(|why| Failure::denied(&self.caller, &why))
+    }
+
+    pub(super) async fn get(&self, name: &str) -> Result<Option<Arc<Stored>>, Failure> {
+        check_name(name).map_err(Failure::invalid)?;
+        self.door.about(format!("function {name}"));
+        let name = name.to_owned();
+        self.leader.handle.peek(move |core| core.get(&name)).await
+    }
+
+    pub(super) async fn find(&self, name: &str, right: Right) -> Result<Arc<Stored>, Failure> {
+        let function = self.get(name).await?.ok_or_else(|| not_found(name))?;
+        self.may(right, function.role())?;
+        Ok(function)
+    }
+
+    pub(super) async fn act(&self, name: &str, action: Action) -> Result<Outcome, Failure> {
+        let function = self.find(name, Right::Run).await?;
+        self.leader
+            .handle
+            .ask(Request::On(function, action))
+            .await?
+    }
+
+    pub(super) async fn views(&self, name: Option<String>) -> Result<Vec<FunctionView>, Failure> {
+        let caller = self.caller.clone();
+        self.leader
+            .handle
+            .inspect(move |core| core.views(name.as_deref(), &caller))
+            .await
+    }
+
+    pub(super) async fn view(&self, name: &str) -> Result<FunctionView, Failure> {
+        self.find(name, Right::View).await?;
+        self.views(Some(name.to_owned()))
+            .await?
+            .pop()
+            .ok_or_else(|| not_found(name))
+    }
+
+    /// The role that was named, else the caller's only team, else the framework's own.
+    pub(super) fn role(&self, named: Option<&str>) -> Result<String, Failure> {
+        let (teams, own) = (
+            BTreeSet::from_iter(self.caller.roles()),
+            self.process.role().as_str(),
+        );
+        let role = match (named, teams.first()) {
+            (Some(role), _) => role,
+            (None, Some(only)) if teams.len() == 1 => only,
+            (None, Some(_)) if self.may(Right::Run, own).is_err() => {
+                return Err(Failure::invalid(format!(
+                    "you can use several roles ({}): choose one with --role, or with the tag allot:role",
+                    Vec::from_iter(teams).join(", ")
+                )));
+            }
+            (None, _) => own,
+        };
+        Role::parse(role).map_err(Failure::invalid)?;
+        self.may(Right::Run, role)?;
+        Ok(role.to_owned())
+    }
+
+    /// Stores an archive for a role that the caller may use, and returns its hash.
+    pub(super) async fn upload(&self, role: &str, archive: Bytes) -> Result<String, Failure> {
+        let (role, archives) = (role.to_owned(), Arc::clone(&self.leader.state.archives));
+        let wanted = role.clone();
+        let used = self.leader.handle.peek(move |core| {
+            let own = core.all().filter(|function| function.role() == wanted);
+            own.filter_map(|function| match &function.definition.code {
+                Code::Zip(hash) => Some(hash.clone()),
+                Code::Image { .. } => None,
+            })
+            .collect()
+        });
+        let used = used.await?;
+        let added = tokio::task::spawn_blocking(move || archives.add(&role, &archive, &used)).await;
+        added.map_err(|_| Failure::invalid("Could not unzip uploaded file; check the archive"))?
+    }
+
+    /// Creates a function, or replaces `previous`.
+    pub(super) async fn define(
+        &self,
+        name: &str,
+        mut definition: Definition,
+        previous: Option<Arc<Stored>>,
+    ) -> Result<FunctionView, Failure> {
+        let kept = previous
+            .as_ref()
+            .map(|previous| self.role(Some(previous.role())))
+            .transpose()?;
+        let role = self.role(definition.role.as_deref().or(kept.as_deref()))?;
+        if let Some(kept) = kept.filter(|kept| *kept != role) {
+            return Err(Failure::invalid(format!(
+                "function {name} is in role {kept}; to move it to {role}, delete it and create it again"
+            )));
+        }
+        definition.role = Some(role.clone());
+        definition.validate().map_err(Failure::invalid)?;
+        if serde_json::to_vec(&definition).is_ok_and(|json| json.len() > DEFINITION_LEN_MAX) {
+            return Err(Failure::invalid(format!(
+                "the definition is larger than {DEFINITION_LEN_MAX} bytes; shorten it"
+            )));
+        }
+        self.check_framework(&role).await?;
+        let config = &self.process.service.config;
+        let mut code_len = 0;
+        if let Code::Zip(hash) = &definition.code {
+            config
+                .runtimes
+                .get(&definition.runtime)
+                .map_err(Failure::invalid)?;
+            code_len = self
+                .leader
+                .state
+                .archives
+                .touch(&role, hash)
+                .map_err(|error| {
+                    Failure::invalid(format!(
+                        "role {role} has no archive {hash} ({error}); upload the code again"
+                    ))
+                })?;
+        }
+        let team = teams::account(if role == "*" { "functions" } else { &role });
+        // An operator who changes a team's function must not lend its code the framework's user.
+        let is_trusted = self.caller.may_run_as(&config.launch.user).is_ok()
+            && previous.as_ref().is_none_or(|it| it.host_user.is_none());
+        let function = Arc::new(Stored {
+            name: name.to_owned(),
+            id: 0,
+            revision: 0,
+            definition,
+            owner: self.caller.name().map(str::to_owned),
+            host_user: (!is_trusted).then_some(team),
+            modified_millis: 0,
+            code_len,
+        });
+        let baselines = self.baselines(&function, previous.as_deref()).await?;
+        let change = Change {
+            function: Arc::unwrap_or_clone(function),
+            previous,
+            baselines,
+        };
+        self.leader
+            .handle
+            .ask(Request::Define(Box::new(change)))
+            .await??;
+        self.view(name).await
+    }
+
+    /// Lists what new triggers watch, so that exactly the changes after this request fire.
+    async fn baselines(
+        &self,
+        function: &Arc<Stored>,
+        previous: Option<&Stored>,
+    ) -> Result<BTreeMap<String, crate::core::Entries>, Failure> {
+        let known = previous.into_iter().flat_map(|it| {
+            it.definition
+                .triggers
+                .iter()
+                .map(move |trigger| watch_key(it, trigger))
+        });
+        let (known, mut baselines) = (BTreeSet::from_iter(known.flatten()), BTreeMap::new());
+        for trigger in &function.definition.triggers {
+            if let Some(key) = watch_key(function, trigger).filter(|key| !known.contains(key)) {
+                let scan = Scan {
+                    function: Arc::clone(function),
+                    trigger: trigger.clone(),
+                    only: None,
+                };
+                let entries = scan::list(&scan, &self.process.service.config.launch.user).await;
+                baselines.insert(key, entries.map_err(Failure::invalid)?);
+            }
+        }
+        Ok(baselines)
+    }
+
+    /// If the framework may not use one of its roles, the master rejects all of them.
+    async fn check_framework(&self, role: &str) -> Result<(), Failure> {
+        let Some(own) = self
+            .process
+            .config
+            .credentials
+            .material()
+            .and_then(|it| it.identity())
+        else {
+            return Ok(());
+        };
+        let peer = Peer {
+            certified: Certified::Somebody(Arc::new(own)),
+            ..self.peer.clone()
+        };
+        let own = self.process.guard.door(Some(&peer), None).caller().await?;
+        own.may(Right::Run, Object::Role(role))
+            .map_err(|why| Failure::new(StatusCode::FORBIDDEN, why.to_string()))
+    }
+}
+
+pub(super) fn exists(name: &str) -> Failure {
+    let message = format!("Function already exist: {name}; names are unique in the cluster");
+    Failure::new(StatusCode::CONFLICT, message)
+}

@@ -1,0 +1,233 @@
+//! The routes under `/v1`, for `allot`, workers and agents.
+
+use std::sync::Arc;
+
+use allotment_framework_sdk::TaskId;
+use allotment_framework_sdk::runtime::{Access, Failure, Location, Routes, read_body};
+use allotment_framework_sdk::security::Right;
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{FromRequestParts as _, Path, Query, Request, State};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::{get, post};
+use bytes::BytesMut;
+use http::{StatusCode, Uri, header};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::io::AsyncReadExt as _;
+
+use super::access::{Visit, exists};
+use super::lambda::Error;
+use super::{Functions, Leader, LogPage, Process, links};
+use crate::archive::ARCHIVE_LEN_MAX;
+use crate::core::{Action, Peer, function_of};
+use crate::definition::{DEFINITION_LEN_MAX, FailedEvent, FunctionView};
+
+pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
+    let failed = get(failed_events).post(retry_failed).delete(delete_failed);
+    routes
+        .route("/v1/functions", Access::PerObject, get(list))
+        .route(
+            "/v1/functions/{name}",
+            Access::PerObject,
+            get(show).put(define).delete(remove),
+        )
+        .route("/v1/functions/{name}/logs", Access::PerObject, get(logs))
+        .route("/v1/functions/{name}/failed", Access::PerObject, failed)
+        .local("/v1/functions/{name}/map", Access::PerObject, post(map))
+        .route("/v1/function-code", Access::PerObject, post(upload))
+        .route(
+            "/v1/function-code/{role}/{hash}/{token}",
+            Access::Token,
+            get(download),
+        )
+        .call(
+            "/v1/function-workers/{task}/{token}",
+            Access::Token,
+            post(connect),
+        )
+}
+
+async fn list(visit: Visit) -> Result<Json<Vec<FunctionView>>, Failure> {
+    visit.views(None).await.map(Json)
+}
+
+async fn show(visit: Visit, Path(name): Path<String>) -> Result<Json<FunctionView>, Failure> {
+    visit.view(&name).await.map(Json)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Define {
+    #[serde(default)]
+    create: bool,
+}
+
+async fn define(
+    visit: Visit,
+    (Path(name), Query(query)): (Path<String>, Query<Define>),
+    request: Request,
+) -> Result<Json<FunctionView>, Failure> {
+    let previous = visit.get(&name).await?;
+    let (head, body) = request.into_parts();
+    let body = read_body(&head.headers, body, DEFINITION_LEN_MAX).await?;
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
+    let definition = serde_json::from_slice(body)
+        .map_err(|error| Failure::invalid(format!("invalid function definition: {error}")))?;
+    if query.create && previous.is_some() {
+        return Err(exists(&name));
+    }
+    visit.define(&name, definition, previous).await.map(Json)
+}
+
+async fn remove(visit: Visit, Path(name): Path<String>) -> Result<StatusCode, Failure> {
+    visit
+        .act(&name, Action::Remove)
+        .await
+        .map(|_| StatusCode::NO_CONTENT)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct After {
+    #[serde(default)]
+    after: u64,
+}
+
+async fn logs(
+    visit: Visit,
+    Path(name): Path<String>,
+    Query(query): Query<After>,
+) -> Result<Json<LogPage>, Failure> {
+    let function = visit.find(&name, Right::Run).await?;
+    let chunks = visit.leader.state.logs.after(function.id, query.after);
+    Ok(Json(LogPage {
+        text: chunks.iter().map(|chunk| &*chunk.text).collect(),
+        next: chunks.last().map_or(query.after, |chunk| chunk.at),
+    }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Skip {
+    #[serde(default)]
+    skip: usize,
+}
+
+async fn failed_events(
+    visit: Visit,
+    Path(name): Path<String>,
+    Query(query): Query<Skip>,
+) -> Result<Json<Vec<FailedEvent>>, Failure> {
+    let function = visit.find(&name, Right::Run).await?;
+    let page = visit.leader.handle.inspect(move |core| {
+        let is_same = core.get(&name).is_some_and(|it| it.id == function.id);
+        if is_same {
+            core.failed_events(&name, query.skip)
+        } else {
+            Vec::new()
+        }
+    });
+    page.await.map(Json)
+}
+
+async fn retry_failed(visit: Visit, Path(name): Path<String>) -> Result<StatusCode, Failure> {
+    visit
+        .act(&name, Action::RetryFailed)
+        .await
+        .map(|_| StatusCode::ACCEPTED)
+}
+
+async fn delete_failed(visit: Visit, Path(name): Path<String>) -> Result<StatusCode, Failure> {
+    visit
+        .act(&name, Action::DeleteFailed)
+        .await
+        .map(|_| StatusCode::NO_CONTENT)
+}
+
+/// A standby cannot forward a stream in both directions, so it redirects.
+async fn map(
+    State(process): State<Arc<Process>>,
+    Path(name): Path<String>,
+    request: Request,
+) -> Result<Response, Error> {
+    let (mut head, body) = request.into_parts();
+    if let Location::There(leader) = process.locate().await? {
+        return Ok(Redirect::temporary(&format!("{leader}{}", head.uri.path())).into_response());
+    }
+    let visit = Visit::from_request_parts(&mut head, &process).await?;
+    let function = visit.find(&name, Right::Run).await?;
+    let peer = Peer::Map(name, uuid::Uuid::new_v4().as_u64_pair().1);
+    Ok(links::open(visit.leader, function, peer, body).await?)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Upload {
+    role: Option<String>,
+}
+
+async fn upload(
+    visit: Visit,
+    Query(query): Query<Upload>,
+    request: Request,
+) -> Result<Json<Value>, Failure> {
+    let role = visit.role(query.role.as_deref())?;
+    visit.door.about(format!("role {role}"));
+    let (head, body) = request.into_parts();
+    let archive = read_body(&head.headers, body, ARCHIVE_LEN_MAX).await?;
+    Ok(Json(
+        json!({ "sha256": visit.upload(&role, archive).await? }),
+    ))
+}
+
+fn check_token(leader: &Leader, uri: &Uri) -> Result<(), Failure> {
+    let is_valid = leader.state.settings.signer.verify(uri.path());
+    let why = "this address is unknown, or the framework has restarted since it was made";
+    is_valid
+        .then_some(())
+        .ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, why))
+}
+
+async fn download(
+    leader: Leader,
+    uri: Uri,
+    Path((role, hash, _)): Path<(String, String, String)>,
+) -> Result<Response, Failure> {
+    const PIECE_LEN: usize = 256 * 1024;
+    check_token(&leader, &uri)?;
+    let missing = |error| {
+        Failure::new(
+            StatusCode::NOT_FOUND,
+            format!("cannot read the archive {hash}: {error}; deploy it again"),
+        )
+    };
+    let file = tokio::fs::File::open(leader.state.archives.path(&role, &hash))
+        .await
+        .map_err(missing)?;
+    let len = file.metadata().await.map_err(missing)?.len();
+    let pieces = futures_util::stream::try_unfold(file, |mut file| async move {
+        let mut piece = BytesMut::with_capacity(PIECE_LEN);
+        let n = file.read_buf(&mut piece).await?;
+        Ok::<_, std::io::Error>((n > 0).then(|| (piece.freeze(), file)))
+    });
+    let headers = [
+        (header::CONTENT_TYPE, "application/zip".to_owned()),
+        (header::CONTENT_LENGTH, len.to_string()),
+    ];
+    Ok((headers, Body::from_stream(pieces)).into_response())
+}
+
+async fn connect(
+    leader: Leader,
+    Path((task, _)): Path<(String, String)>,
+    request: Request,
+) -> Result<Response, Failure> {
+    check_token(&leader, request.uri())?;
+    let task = TaskId::parse(&task).map_err(Failure::invalid)?;
+    let name = function_of(&task).to_owned();
+    let function = leader.handle.peek(move |core| core.get(&name)).await?;
+    let function =
+        function.ok_or_else(|| Failure::new(StatusCode::GONE, "its function was deleted"))?;
+    links::open(leader, function, Peer::Worker(task), request.into_body()).await
+}

@@ -1,0 +1,104 @@
+//! The uploaded archives, as `HASH_OF_ROLE/HASH`. A role can use only those that it has uploaded.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use allotment_framework_sdk::runtime::{Failure, now};
+use http::StatusCode;
+
+use crate::archive;
+
+/// Archives that no function uses stay for rollbacks, up to this size and number for each role.
+const UNUSED_LEN_MAX: u64 = 512 * 1024 * 1024;
+const UNUSED_MAX: usize = 2000;
+
+#[derive(Debug)]
+pub(super) struct Archives(PathBuf);
+
+impl Archives {
+    pub(super) const fn new(directory: PathBuf) -> Self {
+        Self(directory)
+    }
+
+    fn directory(&self, role: &str) -> PathBuf {
+        self.0.join(archive::hash(role.as_bytes()))
+    }
+
+    /// The file behind a signed path.
+    pub(super) fn path(&self, role_hash: &str, hash: &str) -> PathBuf {
+        self.0.join(role_hash).join(hash)
+    }
+
+    /// Marks an archive as used now, and returns its size.
+    pub(super) fn touch(&self, role: &str, hash: &str) -> io::Result<u64> {
+        let file = File::open(self.directory(role).join(hash))?;
+        file.set_modified(UNIX_EPOCH + Duration::from_nanos(now().as_nanos()))?;
+        Ok(file.metadata()?.len())
+    }
+
+    /// Checks and stores an archive, and returns its hash. Blocks.
+    pub(super) fn add(
+        &self,
+        role: &str,
+        bytes: &[u8],
+        used: &BTreeSet<String>,
+    ) -> Result<String, Failure> {
+        let hash = archive::hash(bytes);
+        if self.touch(role, &hash).is_ok() {
+            return Ok(hash);
+        }
+        archive::check(bytes).map_err(|error| {
+            Failure::invalid(format!(
+                "Could not unzip uploaded file: {error:#}; check the archive and upload it again"
+            ))
+        })?;
+        let directory = self.directory(role);
+        let stored = store(&directory, &hash, bytes).and_then(|()| trim(&directory, used));
+        stored.map_err(|error| {
+            let why =
+                format!("cannot store the archive: {error}; check the disk of `allot functions`");
+            Failure::new(StatusCode::INTERNAL_SERVER_ERROR, why)
+        })?;
+        Ok(hash)
+    }
+}
+
+fn store(directory: &Path, hash: &str, bytes: &[u8]) -> io::Result<()> {
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)?;
+    let mut file = tempfile::NamedTempFile::new_in(directory)?;
+    file.write_all(bytes)?;
+    file.as_file().sync_all()?;
+    file.persist(directory.join(hash))?;
+    directory
+        .ancestors()
+        .take(3)
+        .try_for_each(|it| File::open(it)?.sync_all())
+}
+
+/// Deletes the unused archives beyond the limits, the least recently used first.
+fn trim(directory: &Path, used: &BTreeSet<String>) -> io::Result<()> {
+    let entries = fs::read_dir(directory)?.filter_map(Result::ok);
+    let unused = entries.filter(|entry| !used.contains(&*entry.file_name().to_string_lossy()));
+    let mut unused: Vec<_> = unused
+        .filter_map(|entry| {
+            let metadata = entry.metadata().ok()?;
+            Some((metadata.modified().ok()?, metadata.len(), entry.path()))
+        })
+        .collect();
+    unused.sort();
+    let mut kept = 0;
+    for (n, (_, len, path)) in unused.into_iter().rev().enumerate() {
+        kept += len;
+        if kept > UNUSED_LEN_MAX || n >= UNUSED_MAX {
+            let _concurrently_removed = fs::remove_file(path);
+        }
+    }
+    Ok(())
+}

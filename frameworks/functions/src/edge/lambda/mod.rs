@@ -1,0 +1,212 @@
+//! AWS Lambda's API: its routes, names and errors.
+//!
+//! - `fields`: its JSON as definitions. `functions`: creating, reading and changing a function.
+//! - `settings`: concurrency, retries, URLs and tags. `logs`: CloudWatch's `FilterLogEvents`.
+
+mod fields;
+mod functions;
+mod logs;
+mod settings;
+
+use allotment_framework_sdk::runtime::{Access, Failure, Routes};
+use axum::Json;
+use axum::extract::{FromRequestParts, Path};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, get, post, put};
+use http::request::Parts;
+use http::{Method, StatusCode, Uri};
+use serde_json::json;
+
+use super::Functions;
+use super::invoke::invoke;
+
+/// A word in a path, and the feature that it belongs to.
+const UNSUPPORTED: [(&str, &str); 14] = [
+    ("versions", "versions"),
+    ("aliases", "aliases"),
+    ("layers", "layers"),
+    ("policy", "resource-based permissions"),
+    ("event-source-mappings", "event source mappings"),
+    ("response-streaming-invocations", "response streaming"),
+    ("invoke-async", "InvokeAsync"),
+    ("provisioned-concurrency", "provisioned concurrency"),
+    ("code-signing-config", "code signing"),
+    ("code-signing-configs", "code signing"),
+    ("runtime-management-config", "runtime management"),
+    ("recursion-config", "recursive loop detection"),
+    ("account-settings", "account settings"),
+    ("durable-executions", "durable functions"),
+];
+
+pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
+    use functions as f;
+    use settings as s;
+    let access = Access::PerObject;
+    let retries = get(s::retries)
+        .put(s::put_retries)
+        .post(s::update_retries)
+        .delete(s::delete_retries);
+    let url = get(s::url)
+        .post(s::create_url)
+        .put(s::update_url)
+        .delete(s::delete_url);
+    routes
+        .route(
+            "/2015-03-31/functions",
+            access,
+            get(f::list).post(f::create),
+        )
+        .route(
+            "/2015-03-31/functions/{name}",
+            access,
+            get(f::show).delete(f::delete),
+        )
+        .route(
+            "/2015-03-31/functions/{name}/code",
+            access,
+            put(f::update_code),
+        )
+        .route(
+            "/2015-03-31/functions/{name}/configuration",
+            access,
+            get(f::configuration).put(f::update_configuration),
+        )
+        .call(
+            "/2015-03-31/functions/{name}/invocations",
+            access,
+            post(invoke),
+        )
+        .route(
+            "/2017-10-31/functions/{name}/concurrency",
+            access,
+            put(s::put_concurrency).delete(s::delete_concurrency),
+        )
+        .route(
+            "/2019-09-30/functions/{name}/concurrency",
+            access,
+            get(s::concurrency),
+        )
+        .route(
+            "/2019-09-25/functions/{name}/event-invoke-config",
+            access,
+            retries,
+        )
+        .route("/2021-10-31/functions/{name}/url", access, url)
+        .route(
+            "/2017-03-31/tags/{name}",
+            access,
+            get(s::tags).post(s::tag).delete(s::untag),
+        )
+        .call("/", access, post(logs::filter))
+        .fallback(Access::Public, any(unknown))
+}
+
+async fn unknown(method: Method, uri: Uri) -> Error {
+    let path = uri.path();
+    let is_in_path = |word: &str| path.split('/').any(|segment| segment == word);
+    let is_layer = is_in_path("layers");
+    let feature = UNSUPPORTED
+        .iter()
+        .find(|(word, _)| is_in_path(word) && (!is_layer || *word == "layers"));
+    Error::from(match feature {
+        Some((_, feature)) => unsupported(feature),
+        None => Failure::new(
+            StatusCode::NOT_FOUND,
+            format!("the functions framework has no operation {method} {path}"),
+        ),
+    })
+}
+
+fn unsupported(feature: &str) -> Failure {
+    Failure::invalid(format!(
+        "Allotment does not support {feature}; see docs/lambda-compatibility.md"
+    ))
+}
+
+/// An error in the form that AWS's clients read.
+#[derive(Debug)]
+pub(super) struct Error {
+    failure: Failure,
+    kind: &'static str,
+}
+
+impl Error {
+    pub(super) fn content(message: String) -> Self {
+        Self {
+            failure: Failure::invalid(message),
+            kind: "InvalidRequestContentException",
+        }
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        let starts = |text: &str| failure.message.starts_with(text);
+        let kind = match failure.status.as_u16() {
+            403 if starts("The security token") => "UnrecognizedClientException",
+            403 if starts("The request signature") || starts("Signature expired") => {
+                "InvalidSignatureException"
+            }
+            401 | 403 | 426 => "AccessDeniedException",
+            404 => "ResourceNotFoundException",
+            409 => "ResourceConflictException",
+            412 => "PreconditionFailedException",
+            413 => "RequestTooLargeException",
+            429 => "TooManyRequestsException",
+            400..500 => "InvalidParameterValueException",
+            _ => "ServiceException",
+        };
+        Self { failure, kind }
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        let Self {
+            failure: Failure { status, message },
+            kind,
+        } = self;
+        let side = if status.is_server_error() {
+            "Service"
+        } else {
+            "User"
+        };
+        let body = json!({ "message": message, "Type": side, "__type": kind });
+        (status, [("x-amzn-errortype", kind)], Json(body)).into_response()
+    }
+}
+
+pub(super) fn render(failure: &Failure) -> Response {
+    Error::from(failure.clone()).into_response()
+}
+
+/// The function that a request's path names.
+pub(super) struct Named(pub(super) String);
+
+/// The name in `NAME`, `ACCOUNT:function:NAME` or an ARN, each with an optional `:$LATEST`.
+fn plain_name(given: &str) -> Result<String, Failure> {
+    let qualified = given
+        .split_once(":function:")
+        .map_or(given, |(_, name)| name);
+    match qualified.split_once(':') {
+        None => Ok(qualified.to_owned()),
+        Some((name, "$LATEST")) => Ok(name.to_owned()),
+        Some((_, qualifier)) => Err(unsupported(&format!(
+            "versions and aliases, such as {qualifier:?}"
+        ))),
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Named {
+    type Rejection = Error;
+
+    async fn from_request_parts(request: &mut Parts, state: &S) -> Result<Self, Error> {
+        let path = Path::<String>::from_request_parts(request, state).await;
+        let Path(given) = path.map_err(|error| Failure::invalid(error.body_text()))?;
+        let mut query = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
+        if let Some((_, qualifier)) = query.find(|(name, _)| name == "Qualifier") {
+            plain_name(&format!(":{qualifier}"))?;
+        }
+        Ok(Self(plain_name(&given)?))
+    }
+}

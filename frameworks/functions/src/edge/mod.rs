@@ -1,0 +1,279 @@
+//! The framework as a [`Service`] of the SDK's runtime.
+//!
+//! - `api`: the routes under `/v1`. `lambda`: AWS's management API. `invoke`: its Invoke call.
+//!   `web`: HTTP triggers and S3 notifications. `access`: what all of them check.
+//! - `links`: the streams of workers and maps. `logs`: recent output. `scan`: listings.
+//! - `database`, `code`: the data directory.
+
+mod access;
+mod api;
+mod code;
+mod database;
+mod invoke;
+mod lambda;
+mod links;
+mod logs;
+mod scan;
+mod web;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_framework_sdk::runtime::{
+    self, Access, Context, Descriptor, Failure, Launch, Metric, Routes, Running, Service,
+    StartError, Term,
+};
+use allotment_framework_sdk::security::Material;
+use allotment_framework_sdk::{Call, Cluster};
+use anyhow::anyhow;
+use axum::response::Response;
+use ring::hmac;
+
+use self::code::Archives;
+use self::database::Database;
+use self::links::Links;
+pub use self::logs::LogPage;
+use self::logs::Logs;
+use crate::archive::ARCHIVE_LEN_MAX;
+use crate::core::{Core, Effect, Notice, Settings, Signer, Survey};
+use crate::definition::DEFINITION_LEN_MAX;
+use crate::runtimes::Runtimes;
+
+/// The default port.
+pub const PORT: u16 = 7090;
+/// How long a worker stays without work, by default.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How `allot` ships this framework.
+pub const DESCRIPTOR: Descriptor = Descriptor {
+    name: Functions::NAME,
+    about: "Run the functions framework, which serves AWS Lambda's API and `allot map`\n\n\
+            Example: `allot functions --master http://master1:5050 --runtime python3.9=python3.11`",
+    port: PORT,
+    is_port_fixed: false,
+    unit: include_str!("../../allot-functions.service"),
+    start: |launch| Box::pin(start(launch.into())),
+};
+
+/// The settings of the framework's process.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The settings of every framework.
+    pub launch: Launch,
+    /// The operator's runtimes.
+    pub runtimes: Runtimes,
+    /// How long a worker stays without work.
+    pub idle_timeout: Duration,
+}
+
+impl From<Launch> for Config {
+    fn from(launch: Launch) -> Self {
+        Self {
+            launch,
+            runtimes: Runtimes::default(),
+            idle_timeout: IDLE_TIMEOUT,
+        }
+    }
+}
+
+/// Starts to serve.
+///
+/// # Errors
+/// The settings are invalid, or the port is taken.
+pub async fn start(config: Config) -> Result<Running, StartError> {
+    let launch = config.launch.clone();
+    let subscription = allotment_framework_sdk::Config {
+        masters: launch.masters,
+        name: Functions::NAME.to_owned(),
+        user: launch.user,
+        roles: vec![launch.role],
+        failover_timeout: Duration::from_secs(3600),
+        suppressed: true,
+        ..Default::default()
+    };
+    let process = runtime::Config {
+        role_if_new: launch.role_if_new,
+        advertised_url: launch.advertised_url,
+        credentials: launch.credentials,
+        leader_lease: launch.leader_lease,
+        alone: launch.is_local,
+        cluster: database::cluster(&launch.data_dir),
+        // A call takes as long as its function, and the core limits its wait.
+        response_timeout: None,
+        ..runtime::Config::new(subscription, launch.listen)
+    };
+    runtime::serve(Functions { config }, launch.data_dir, process).await
+}
+
+#[derive(Debug)]
+struct Functions {
+    config: Config,
+}
+
+impl Functions {
+    /// The CA certificates that workers trust.
+    fn authorities(&self) -> Option<String> {
+        let roots = self.config.launch.credentials.material()?.roots;
+        Some(
+            Material {
+                roots,
+                ..Material::default()
+            }
+            .to_pem(),
+        )
+    }
+}
+
+/// What the request handlers of one term share.
+#[derive(Debug)]
+struct State {
+    settings: Settings,
+    links: Arc<Links>,
+    logs: Arc<Logs>,
+    archives: Arc<Archives>,
+    repeats: invoke::Repeats,
+}
+
+/// What effects act on.
+struct Edge {
+    cluster: Cluster,
+    links: Arc<Links>,
+    logs: Arc<Logs>,
+}
+
+impl Drop for Edge {
+    /// The term has ended, so workers exit and the clients of maps look for the next leader.
+    fn drop(&mut self) {
+        self.links.close_all();
+    }
+}
+
+type Leader = runtime::Leader<Functions>;
+type Process = runtime::Process<Functions>;
+
+impl Service for Functions {
+    type Framework = Core;
+    type Storage = Database;
+    type Edge = Edge;
+    type State = State;
+
+    const NAME: &'static str = "functions";
+    const WHY: Access = Access::PerObject;
+    /// An archive in Base64, with its definition.
+    const BODY_LEN_MAX: usize = ARCHIVE_LEN_MAX.div_ceil(3) * 4 + DEFINITION_LEN_MAX;
+    const SIGV4: bool = true;
+
+    fn routes(routes: Routes<Self>) -> Routes<Self> {
+        web::routes(lambda::routes(api::routes(routes)))
+    }
+
+    async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<(Settings, Edge, State)> {
+        let key = hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new());
+        let settings = Settings {
+            url: term.process.url.clone(),
+            authorities: self.authorities(),
+            signer: Signer(key.map_err(|_| anyhow!("the system has no random numbers"))?),
+            runtimes: self.config.runtimes.clone(),
+            idle_timeout: self.config.idle_timeout,
+        };
+        let edge = Edge {
+            cluster: term.process.cluster.clone(),
+            links: Arc::default(),
+            logs: Arc::default(),
+        };
+        let state = State {
+            settings: settings.clone(),
+            links: Arc::clone(&edge.links),
+            logs: Arc::clone(&edge.logs),
+            archives: Arc::new(Archives::new(self.config.launch.data_dir.join("code"))),
+            repeats: invoke::Repeats::default(),
+        };
+        Ok((settings, edge, state))
+    }
+
+    async fn perform(&self, edge: &mut Edge, effect: Effect, context: &mut Context<Self>) {
+        match effect {
+            Effect::Call(call, extras) => {
+                // Before offers are requested, and once a minute.
+                if matches!(call, Call::Revive | Call::Reconcile(_)) {
+                    context.notify(Notice::Trusted(self.authorities()));
+                }
+                context.call_with(call, extras);
+            }
+            Effect::Survey => {
+                let cluster = edge.cluster.clone();
+                context.spawn(async move {
+                    let answers = tokio::try_join!(cluster.blocked(), cluster.shares());
+                    let (blocked, shares) = answers.unwrap_or_default();
+                    Some(Notice::Surveyed(Survey { blocked, shares }))
+                });
+            }
+            Effect::Respond(id, response) => context.respond(id, response),
+            Effect::Send(peer, frame) => edge.links.send(&peer, frame),
+            Effect::Close(peer) => edge.links.close(&peer),
+            Effect::Forget(function) => edge.logs.forget(function),
+            Effect::Scan(scan) => {
+                let user = self.config.launch.user.clone();
+                context.spawn(async move {
+                    let entries = scan::list(&scan, &user).await;
+                    Some(Notice::Scanned(scan, entries))
+                });
+            }
+        }
+    }
+
+    fn metrics(&self, core: Option<&Core>) -> Vec<Metric> {
+        let stats = core.map(Core::stats).unwrap_or_default();
+        let counters = stats.counters;
+        vec![
+            Metric::gauge(
+                "leader",
+                "1 while this process is the leader",
+                core.is_some(),
+            ),
+            Metric::gauge("functions", "Functions", stats.functions),
+            Metric::gauge(
+                "workers",
+                "Workers, including those that are starting",
+                stats.workers,
+            ),
+            Metric::gauge(
+                "waiting",
+                "Calls, events and map items that wait for a worker",
+                stats.waiting,
+            ),
+            Metric::gauge(
+                "failed_events",
+                "Events that have exhausted their retries",
+                stats.failed_events,
+            ),
+            Metric::counter(
+                "calls",
+                "Calls, events and map items that have run",
+                counters.calls,
+            ),
+            Metric::counter(
+                "errors",
+                "Calls, events and map items that have failed",
+                counters.errors,
+            ),
+            Metric::counter(
+                "throttles",
+                "Calls and events that were rejected with 429",
+                counters.throttles,
+            ),
+            Metric::counter("workers_launched", "Workers launched", counters.launches),
+        ]
+    }
+
+    fn render(failure: Failure) -> Response {
+        lambda::render(&failure)
+    }
+}
+
+/// Locks a mutex whose data stays valid after a panic.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
+}

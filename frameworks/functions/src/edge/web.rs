@@ -1,0 +1,122 @@
+//! The routes that need no credentials by themselves: HTTP triggers, and notifications of S3 servers.
+
+use std::sync::Arc;
+
+use allotment_framework_sdk::runtime::{Access, Failure, Routes, Target, now, read_body};
+use allotment_framework_sdk::security::{Door, Object, Peer, Right};
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::response::Response;
+use axum::routing::{any, post};
+use http::StatusCode;
+
+use super::invoke::read_payload;
+use super::{Functions, Leader, Process};
+use crate::core::{self, Action, Notice};
+use crate::definition::{EVENT_LEN_MAX, PAYLOAD_LEN_MAX};
+use crate::link::Item;
+use crate::{gateway, s3};
+
+pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
+    routes
+        .call("/http/{*path}", Access::Public, any(call))
+        .call("/v1/s3-events", Access::Public, post(notify))
+}
+
+/// Anybody may send this: it only brings forward a listing, with the function's own credentials.
+async fn notify(leader: Leader, request: Request) -> Result<StatusCode, Failure> {
+    let (head, body) = request.into_parts();
+    let body = read_body(&head.headers, body, EVENT_LEN_MAX).await?;
+    let body = serde_json::from_slice(&body)
+        .map_err(|error| Failure::invalid(format!("the notification is not JSON: {error}")))?;
+    let hints = s3::notified(&body)
+        .into_iter()
+        .map(|(bucket, key)| Notice::Hint(bucket, key));
+    leader.handle.notify(hints.collect()).await;
+    Ok(StatusCode::OK)
+}
+
+async fn call(
+    State(process): State<Arc<Process>>,
+    leader: Leader,
+    (Extension(door), Extension(Target(uri))): (Extension<Door>, Extension<Target>),
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: Request,
+) -> Result<Response, Failure> {
+    let (head, body) = request.into_parts();
+    let below = uri
+        .path()
+        .trim_start_matches('/')
+        .strip_prefix("http/")
+        .unwrap_or_default();
+    let (api, path) = below
+        .find('/')
+        .map_or((below, "/"), |at| below.split_at(at));
+    let place = (api.to_owned(), head.method.clone(), path.to_owned());
+    let found = leader
+        .handle
+        .peek(move |core| core.route(&place.0, &place.1, &place.2))
+        .await?;
+    let (function, found) = found.ok_or_else(|| {
+        let why = format!(
+            "Not Found: no function has a route for {} {path} in the API {api}",
+            head.method
+        );
+        Failure::new(StatusCode::NOT_FOUND, why)
+    })?;
+    let body = read_payload(&head.headers, body, PAYLOAD_LEN_MAX).await?;
+    let mut user = None;
+    if !found.route.public {
+        door.about(format!("function {}", function.name));
+        let caller = process
+            .verify_signature(door, &head, &body)
+            .await?
+            .caller()
+            .await?;
+        let allowed = caller.may(Right::Run, Object::Role(function.role()));
+        allowed.map_err(|why| Failure::denied(&caller, &why))?;
+        user = caller.name().map(str::to_owned);
+    }
+    let request_id = uuid::Uuid::new_v4().to_string();
+    let call = gateway::Call {
+        api,
+        method: &head.method,
+        path,
+        query: uri.query().unwrap_or_default(),
+        headers: &head.headers,
+        body: &body,
+        source_ip: peer.address.ip().to_string(),
+        user: user.as_deref(),
+        request_id: &request_id,
+        now: now(),
+    };
+    let payload = gateway::event(&call, &found).to_string();
+    if payload.len() > PAYLOAD_LEN_MAX {
+        let why =
+            format!("the request is larger than {PAYLOAD_LEN_MAX} bytes as an event; send less");
+        return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+    }
+    let item = Item {
+        payload: payload.into(),
+        request_id,
+        ..Item::default()
+    };
+    let outcome = leader
+        .handle
+        .ask(core::Request::On(function, Action::Call(item)))
+        .await??;
+    // The error itself is in the function's log, and is not for an anonymous caller.
+    let response = match outcome.is_error {
+        true => Err("the function failed; see `allot function logs`".to_owned()),
+        false => gateway::response(found.route.format, &outcome.payload)
+            .map_err(|cause| format!("the function's result is not a valid response: {cause}")),
+    };
+    let failure = |cause| {
+        Failure::new(
+            StatusCode::BAD_GATEWAY,
+            format!("Internal server error: {cause}"),
+        )
+    };
+    Ok(response.map_err(failure)?.map(Body::from))
+}

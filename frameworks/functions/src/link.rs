@@ -1,0 +1,284 @@
+//! The stream between the framework and a worker, or the client of a map.
+//!
+//! It is one HTTP request whose body and response both consist of [`Frame`]s, each after its length.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use allotment_framework_sdk::security::{Credentials, Kind, Pool};
+use axum::body::Body;
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use futures_util::StreamExt as _;
+use http::{Request, StatusCode, header};
+use http_body_util::BodyExt as _;
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+/// A sender starts a new frame after this many bytes of payloads.
+pub(crate) const BATCH_LEN: usize = 1024 * 1024;
+/// Room for a batch, one further payload and logs.
+const FRAME_LEN_MAX: usize = 8 * 1024 * 1024;
+/// Far more than a framework that works needs to respond.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// One message, in either direction.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Frame {
+    /// Work. A worker gets its next batch only after it has answered or returned the last.
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) items: Vec<Item>,
+    /// Results. A worker sends them in the order of its batch.
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) outcomes: Vec<Outcome>,
+    /// From a worker: how many items at the end of its batch it will not start.
+    #[prost(uint64, tag = "3")]
+    pub(crate) returned: u64,
+    /// From a worker: how long the outcomes took together.
+    #[prost(uint64, tag = "4")]
+    pub(crate) micros: u64,
+    /// From a worker: whole lines of output.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub(crate) log: Bytes,
+    /// From a worker: its runtime has started.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_ready: bool,
+    /// From a worker: it was asked to stop, and starts nothing more.
+    #[prost(bool, tag = "7")]
+    pub(crate) is_leaving: bool,
+    /// Why the worker or the map cannot continue.
+    #[prost(string, optional, tag = "8")]
+    pub(crate) error: Option<String>,
+    /// To a map, once a second.
+    #[prost(message, optional, tag = "9")]
+    pub(crate) status: Option<Status>,
+}
+
+/// One call.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Item {
+    /// Its position in a map.
+    #[prost(uint64, tag = "1")]
+    pub(crate) index: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) payload: Bytes,
+    /// Empty for the items of a map, which get no START and REPORT lines.
+    #[prost(string, tag = "3")]
+    pub(crate) request_id: String,
+    /// The caller's JSON for `context.client_context`.
+    #[prost(string, tag = "4")]
+    pub(crate) client_context: String,
+}
+
+/// The result of one call.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Outcome {
+    /// Its position in a map.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// The result, or Lambda's error object.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub payload: Bytes,
+    /// Whether the payload is an error.
+    #[prost(bool, tag = "3")]
+    pub is_error: bool,
+    /// The end of a call's log, or of a command's stderr.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub log: Bytes,
+}
+
+/// The state of a map's function.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Status {
+    /// Its running workers.
+    #[prost(uint64, tag = "1")]
+    pub workers: u64,
+    /// Why it has none.
+    #[prost(string, optional, tag = "2")]
+    pub problem: Option<String>,
+}
+
+/// The payload of an item for [`crate::definition::COMMAND_RUNTIME`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CommandInput {
+    /// What replaces `{}`.
+    #[prost(bytes = "vec", tag = "1")]
+    pub argument: Vec<u8>,
+    /// The contents of the file that the argument names.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub file: Option<Vec<u8>>,
+}
+
+impl From<CommandInput> for Bytes {
+    fn from(input: CommandInput) -> Self {
+        input.encode_to_vec().into()
+    }
+}
+
+impl Item {
+    /// An error message as Lambda words it for this call.
+    pub(crate) fn attributed(&self, message: &str) -> String {
+        match self.request_id.as_str() {
+            "" => message.to_owned(),
+            id => format!("RequestId: {id} Error: {message}"),
+        }
+    }
+}
+
+impl Outcome {
+    /// About how many bytes it takes.
+    pub(crate) const fn len(&self) -> usize {
+        self.payload.len() + self.log.len() + 16
+    }
+
+    /// Lambda's error object.
+    pub(crate) fn error(kind: &str, message: &str) -> Self {
+        let error = serde_json::json!({ "errorType": kind, "errorMessage": message });
+        Self {
+            payload: error.to_string().into(),
+            is_error: true,
+            ..Self::default()
+        }
+    }
+
+    /// Whether it is an error that every input would get.
+    pub(crate) fn is_start_failure(&self) -> bool {
+        let kinds = [
+            "Command.NotStarted",
+            "Runtime.ImportModuleError",
+            "Runtime.UserCodeSyntaxError",
+            "Runtime.HandlerNotFound",
+            "Runtime.MalformedHandlerName",
+        ];
+        self.is_error && kinds.iter().any(|kind| self.summary().starts_with(kind))
+    }
+
+    /// An error's type and message in one line of limited length.
+    pub fn summary(&self) -> String {
+        let error: serde_json::Value = serde_json::from_slice(&self.payload).unwrap_or_default();
+        let text = match (error["errorType"].as_str(), error["errorMessage"].as_str()) {
+            (Some(kind), Some(message)) => format!("{kind}: {message}"),
+            _ => String::from_utf8_lossy(&self.payload).into_owned(),
+        };
+        format!("{text:.1000}").replace(char::is_control, " ")
+    }
+}
+
+impl Frame {
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        let len = self.encoded_len();
+        let mut bytes = BytesMut::with_capacity(len + 4);
+        bytes.put_u32(len.try_into().unwrap_or(u32::MAX));
+        self.encode_raw(&mut bytes);
+        bytes.freeze()
+    }
+}
+
+/// The receiving half.
+#[derive(Debug)]
+pub(crate) struct Frames {
+    body: Body,
+    buffer: BytesMut,
+}
+
+impl Frames {
+    pub(crate) fn new(body: Body) -> Self {
+        let buffer = BytesMut::new();
+        Self { body, buffer }
+    }
+
+    /// The next frame; `None` once the stream has ended, broken or is malformed. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Option<Frame> {
+        loop {
+            if let Some(prefix) = self.buffer.first_chunk() {
+                let len = u32::from_be_bytes(*prefix) as usize;
+                if len > FRAME_LEN_MAX {
+                    return None;
+                }
+                if self.buffer.len() >= len + 4 {
+                    self.buffer.advance(4);
+                    return Frame::decode(self.buffer.split_to(len).freeze()).ok();
+                }
+            }
+            let data = self.body.frame().await?.ok()?.into_data();
+            self.buffer.extend_from_slice(&data.unwrap_or_default());
+        }
+    }
+}
+
+/// Why a link was not opened.
+#[derive(Debug, thiserror::Error)]
+pub enum LinkError {
+    /// Another attempt may work.
+    #[error("cannot reach the functions framework at {0}: {1}")]
+    Unavailable(String, String),
+    /// The framework has rejected the request.
+    #[error("{1}")]
+    Rejected(StatusCode, String),
+}
+
+/// The client's end.
+#[derive(Debug)]
+pub(crate) struct Link {
+    sender: mpsc::Sender<Bytes>,
+    pub(crate) frames: Frames,
+}
+
+impl Link {
+    /// Connects to `path` on the framework at `url`, or on the leader to which it redirects.
+    pub(crate) async fn open(
+        credentials: &Credentials,
+        url: &str,
+        path: &str,
+    ) -> Result<Self, LinkError> {
+        let unavailable = |cause: String| LinkError::Unavailable(url.to_owned(), cause);
+        let pool = Pool::new(credentials.dial(Kind::Program).within(SILENCE_MAX));
+        let mut target = format!("{url}{path}");
+        for _ in 0..2 {
+            let (sender, receiver) = mpsc::channel::<Bytes>(16);
+            let body = Body::from_stream(ReceiverStream::new(receiver).map(Ok::<_, Infallible>));
+            let request = Request::post(&target).body(body);
+            let request = request.map_err(|error| unavailable(error.to_string()))?;
+            let response = tokio::time::timeout(SILENCE_MAX, pool.request(request)).await;
+            let response = response.map_err(|_| unavailable("it does not respond".to_owned()))?;
+            let response = response.map_err(|error| {
+                unavailable(anyhow::Error::from(error).root_cause().to_string())
+            })?;
+            let (head, body) = response.into_parts();
+            if head.status.is_success() {
+                let frames = Frames::new(Body::new(body));
+                return Ok(Self { sender, frames });
+            }
+            if let Some(leader) = head.headers.get(header::LOCATION) {
+                target = String::from_utf8_lossy(leader.as_bytes()).into_owned();
+                continue;
+            }
+            let body = axum::body::to_bytes(Body::new(body), BATCH_LEN).await;
+            let body: serde_json::Value =
+                serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
+            let message = body["message"]
+                .as_str()
+                .unwrap_or_else(|| head.status.as_str());
+            return Err(match head.status.is_client_error() {
+                true => LinkError::Rejected(head.status, message.to_owned()),
+                false => unavailable(message.to_owned()),
+            });
+        }
+        Err(unavailable("its leader is changing".to_owned()))
+    }
+
+    /// Returns false if the link is broken.
+    pub(crate) async fn send(&mut self, frame: &Frame) -> bool {
+        self.sender
+            .send_timeout(frame.to_bytes(), SILENCE_MAX)
+            .await
+            .is_ok()
+    }
+
+    /// Waits until the framework has read everything.
+    pub(crate) async fn close(mut self) {
+        drop(self.sender);
+        let drained = async { while self.frames.next().await.is_some() {} };
+        let _late = tokio::time::timeout(Duration::from_secs(1), drained).await;
+    }
+}

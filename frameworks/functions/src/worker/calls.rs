@@ -1,0 +1,130 @@
+//! The current batch, which the runtime and the supervisor share.
+//!
+//! The runtime takes calls and records their outcomes itself, so a batch runs without a task switch.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::definition::PAYLOAD_LEN_MAX;
+use crate::link::{BATCH_LEN, Item, Outcome};
+
+#[derive(Debug, Default)]
+pub(super) struct Calls {
+    batch: Mutex<Batch>,
+    /// Wakes the runtime.
+    pub(super) arrived: Notify,
+    /// Wakes the supervisor.
+    pub(super) changed: Notify,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    pub(super) queue: VecDeque<Item>,
+    pub(super) current: Option<Current>,
+    pub(super) outcomes: Vec<Outcome>,
+    pub(super) outcomes_len: usize,
+    /// How long the outcomes took.
+    pub(super) busy: Duration,
+    /// Whether the current runtime has asked for a call, and whether it has finished one.
+    pub(super) has_polled: bool,
+    pub(super) has_served: bool,
+    pub(super) init_error: Option<Outcome>,
+    /// When the runtime last finished a call.
+    pub(super) finished: Option<Instant>,
+    /// Numbers the items of maps, which have no request id.
+    serial: u64,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Current {
+    pub(super) item: Item,
+    pub(super) id: String,
+    pub(super) started: Instant,
+}
+
+impl Batch {
+    pub(super) fn is_idle(&self) -> bool {
+        self.queue.is_empty() && self.current.is_none()
+    }
+
+    /// Records the outcome of the current call, or of the next one if the runtime has none.
+    pub(super) fn finish(&mut self, outcome: Outcome) {
+        let now = Instant::now();
+        match self.current.take() {
+            Some(current) => self.busy += now - current.started,
+            None if self.queue.pop_front().is_none() => return,
+            None => {}
+        }
+        self.finished = Some(now);
+        self.outcomes_len += outcome.len();
+        self.outcomes.push(outcome);
+    }
+}
+
+pub(super) fn too_large() -> Outcome {
+    let message = format!(
+        "Response payload size exceeded maximum allowed payload size ({PAYLOAD_LEN_MAX} bytes)."
+    );
+    Outcome::error("Function.ResponseSizeTooLarge", &message)
+}
+
+impl Calls {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Batch> {
+        self.batch.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The next call. As on Lambda, one that has no outcome yet is returned again.
+    pub(super) async fn next(&self, prefix: &str) -> Current {
+        loop {
+            let arrived = self.arrived.notified();
+            if let Some(current) = self.take(prefix) {
+                return current;
+            }
+            arrived.await;
+        }
+    }
+
+    fn take(&self, prefix: &str) -> Option<Current> {
+        let mut batch = self.lock();
+        if !std::mem::replace(&mut batch.has_polled, true) {
+            self.changed.notify_one();
+        }
+        // Large results are reported before the batch goes on.
+        if batch.current.is_none() && batch.outcomes_len < BATCH_LEN {
+            let item = batch.queue.pop_front()?;
+            batch.serial += 1;
+            let id = match item.request_id.is_empty() {
+                true => format!("{prefix}{:012x}", batch.serial),
+                false => item.request_id.clone(),
+            };
+            batch.current = Some(Current {
+                item,
+                id,
+                started: Instant::now(),
+            });
+        }
+        batch.current.clone()
+    }
+
+    /// Returns false if `id` is not the current call.
+    pub(super) fn respond(&self, id: &str, outcome: Outcome) -> bool {
+        let mut batch = self.lock();
+        if batch
+            .current
+            .as_ref()
+            .is_none_or(|current| current.id != id)
+        {
+            return false;
+        }
+        batch.finish(outcome);
+        batch.has_served = true;
+        if batch.queue.is_empty() || batch.outcomes_len >= BATCH_LEN {
+            self.changed.notify_one();
+        }
+        true
+    }
+}

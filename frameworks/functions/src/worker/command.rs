@@ -1,0 +1,211 @@
+//! Runs the command of a map once for each input. Its stdout is the result.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
+
+use prost::Message as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::process::Command;
+
+use super::calls::{Calls, too_large};
+use super::runtime::{Group, describe};
+use super::{MAP_DIRECTORY, Program};
+use crate::archive::enclosed;
+use crate::definition::PAYLOAD_LEN_MAX;
+use crate::link::{CommandInput, Outcome};
+
+const PLACEHOLDER: &[u8] = b"{}";
+const STDERR_LEN_MAX: usize = 64 * 1024;
+const KILLED: i32 = 9;
+
+/// The arguments with each `{}` replaced, or with the input at the end if there is none.
+fn arguments(words: &[OsString], input: &[u8]) -> Vec<OsString> {
+    let mut is_used = false;
+    let mut replaced = Vec::new();
+    for word in words {
+        let (mut rest, mut bytes) = (word.as_bytes(), Vec::new());
+        while let Some(at) = rest.windows(2).position(|it| it == PLACEHOLDER) {
+            bytes.extend([&rest[..at], input].concat());
+            (rest, is_used) = (&rest[at + 2..], true);
+        }
+        bytes.extend(rest);
+        replaced.push(OsString::from_vec(bytes));
+    }
+    replaced.extend((!is_used).then(|| OsString::from_vec(input.to_vec())));
+    replaced
+}
+
+/// The last `limit` bytes of a stream, and its length.
+async fn tail(
+    stream: Option<impl AsyncRead + Unpin>,
+    limit: usize,
+) -> io::Result<(Vec<u8>, usize)> {
+    let (mut stream, mut kept, mut len) = (stream.ok_or(io::ErrorKind::BrokenPipe)?, Vec::new(), 0);
+    loop {
+        kept.reserve(8192);
+        let n = stream.read_buf(&mut kept).await?;
+        len += n;
+        if n == 0 || kept.len() > limit + STDERR_LEN_MAX {
+            kept.drain(..kept.len().saturating_sub(limit));
+        }
+        if n == 0 {
+            return Ok((kept, len));
+        }
+    }
+}
+
+/// An input file, which is deleted after its command.
+struct Staged(Option<PathBuf>);
+
+impl Staged {
+    fn write(directory: &Path, input: &CommandInput) -> io::Result<Self> {
+        let Some(contents) = &input.file else {
+            return Ok(Self(None));
+        };
+        let name = enclosed(Path::new(std::ffi::OsStr::from_bytes(&input.argument)));
+        let path = directory
+            .join(name.ok_or_else(|| io::Error::other("the input's path leaves its directory"))?);
+        // It was also sent with the code.
+        if path.exists() {
+            return Ok(Self(None));
+        }
+        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        let staged = Self(Some(path.clone()));
+        std::fs::write(path, contents).map(|()| staged)
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        let _deleted_by_the_command = self.0.as_ref().map(std::fs::remove_file);
+    }
+}
+
+fn files_in(directory: &Path) -> BTreeSet<PathBuf> {
+    let walk = walkdir::WalkDir::new(directory)
+        .into_iter()
+        .filter_entry(|it| it.file_name() != "__pycache__");
+    walk.flatten()
+        .filter(|entry| !entry.file_type().is_dir())
+        .map(walkdir::DirEntry::into_path)
+        .collect()
+}
+
+async fn run_one(
+    words: &[OsString],
+    directory: &Path,
+    payload: &[u8],
+) -> io::Result<(ExitStatus, Outcome)> {
+    let input = CommandInput::decode(payload)?;
+    let _staged = Staged::write(directory, &input)?;
+    let words = arguments(words, &input.argument);
+    let mut command = Command::new(&words[0]);
+    command
+        .args(&words[1..])
+        .current_dir(directory)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut group = Group::spawn(&mut command).map_err(|error| {
+        let (program, place) = (words[0].display(), directory.display());
+        io::Error::other(match directory.is_dir() {
+            true => format!("cannot run `{program}`: {error}; name a program of the agents, or your own as ./FILE. Pipes need `sh -c`"),
+            false => format!("the worker's account cannot reach {place} on its agent; omit --shared"),
+        })
+    })?;
+    let (stdout, stderr) = (group.child.stdout.take(), group.child.stderr.take());
+    let exit = async {
+        let status = group.child.wait().await;
+        // Its background processes would keep the pipes open.
+        group.kill();
+        status
+    };
+    let (status, (stdout, len), (stderr, _)) = tokio::try_join!(
+        exit,
+        tail(stdout, PAYLOAD_LEN_MAX),
+        tail(stderr, STDERR_LEN_MAX)
+    )?;
+    let outcome = match status.success() {
+        false => Outcome::error("Command.Failed", &describe(status)),
+        true if len > PAYLOAD_LEN_MAX => too_large(),
+        true => Outcome {
+            payload: stdout.into(),
+            ..Outcome::default()
+        },
+    };
+    Ok((
+        status,
+        Outcome {
+            log: stderr.into(),
+            ..outcome
+        },
+    ))
+}
+
+/// Returns only when a command was killed, which may mean that the task is out of memory.
+pub(super) fn start(
+    program: &Program,
+    calls: &Arc<Calls>,
+) -> impl Future<Output = io::Result<ExitStatus>> + use<> {
+    /// The check for files that a command leaves behind reads the whole directory.
+    const CHECKED_RUNS: usize = 3;
+    let (words, calls) = (program.words.clone(), Arc::clone(calls));
+    let shared = std::env::var_os(MAP_DIRECTORY).map(PathBuf::from);
+    let directory = shared
+        .clone()
+        .or_else(|| program.root.clone())
+        .unwrap_or_default();
+    async move {
+        let (mut code, mut n_runs) = (shared.is_none().then(|| files_in(&directory)), 0);
+        loop {
+            let call = calls.next("").await;
+            let mut outcome = match run_one(&words, &directory, &call.item.payload).await {
+                Ok((status, _))
+                    if status.signal() == Some(KILLED) || status.code() == Some(128 + KILLED) =>
+                {
+                    return Ok(ExitStatus::from_raw(KILLED));
+                }
+                Ok((_, outcome)) => outcome,
+                Err(error) => Outcome::error("Command.NotStarted", &error.to_string()),
+            };
+            n_runs += 1;
+            code.take_if(|_| n_runs > CHECKED_RUNS);
+            if let Some(left) = code
+                .as_ref()
+                .and_then(|code| files_in(&directory).difference(code).next().cloned())
+            {
+                let name = left.strip_prefix(&directory).unwrap_or(&left).display();
+                let note = format!(
+                    "allot: the file {name} stays on the worker; print results to stdout, or use --shared\n"
+                );
+                (outcome.log, code) = ([&outcome.log, note.as_bytes()].concat().into(), None);
+            }
+            calls.respond(&call.id, outcome);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_input_stays_one_argument_and_is_not_expanded_again() {
+        let of = |words: &[&str]| {
+            arguments(
+                &words.iter().map(OsString::from).collect::<Vec<_>>(),
+                b"a {}; b",
+            )
+        };
+        assert_eq!(
+            of(&["cp", "{}", "{}.{}"]),
+            ["cp", "a {}; b", "a {}; b.a {}; b"]
+        );
+        assert_eq!(of(&["wc", "-l"]), ["wc", "-l", "a {}; b"]);
+    }
+}

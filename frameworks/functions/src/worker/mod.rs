@@ -1,0 +1,128 @@
+//! The program in each worker's task: `allot function-worker -- RUNTIME...`.
+//!
+//! It unpacks the code, connects to the framework, and feeds calls to the runtime one at a time.
+//!
+//! - `calls`: the current batch. `supervisor`: timeouts, restarts and reports. `output`: the log.
+//! - `runtime`: Lambda's Runtime API and its client's process. `command`: the commands of a map.
+//! - `client.py`, `client.js`: clients of that API, for agents without AWS's own.
+
+mod calls;
+mod command;
+mod output;
+mod runtime;
+mod supervisor;
+
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use serde::{Deserialize, Serialize};
+
+/// The argument of `allot` that starts a worker.
+pub const COMMAND: &str = "function-worker";
+/// The variable that makes the command of a map run in this directory of the agent.
+pub const MAP_DIRECTORY: &str = "ALLOT_MAP_DIRECTORY";
+/// The variable that holds the [`Orders`].
+pub(crate) const ORDERS: &str = "ALLOT_FUNCTION_WORKER";
+/// The name of the fetched code in the sandbox.
+pub(crate) const ARCHIVE: &str = "code.zip";
+/// The exit code when the framework cannot be reached.
+pub(crate) const UNREACHABLE: u8 = 121;
+/// How long a runtime may take to start, beside the function's timeout. As on Lambda.
+pub(crate) const INIT_TIME: Duration = Duration::from_secs(10);
+/// Lambda's words.
+pub(crate) const KILLED_MESSAGE: &str = "Runtime exited with error: signal: killed";
+
+/// What the framework tells a worker.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Orders {
+    pub(crate) url: String,
+    /// Contains the worker's secret.
+    pub(crate) path: String,
+    /// The CA certificates in PEM, on a secured cluster.
+    pub(crate) authorities: Option<String>,
+    pub(crate) function: String,
+    pub(crate) timeout_secs: u32,
+    pub(crate) memory_mib: u32,
+    pub(crate) has_archive: bool,
+    pub(crate) client: Client,
+}
+
+/// What takes the calls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Client {
+    /// The command is a client of the Runtime API.
+    Own,
+    /// The command is an interpreter for `client.py`.
+    Python,
+    /// The command is an interpreter for `client.js`.
+    Node,
+    /// The command runs once for each call.
+    Command,
+}
+
+/// How to start the runtime.
+#[derive(Debug)]
+struct Program {
+    orders: Orders,
+    words: Vec<OsString>,
+    /// The unpacked archive, unless the code is in the image.
+    root: Option<PathBuf>,
+}
+
+/// Lambda's words.
+pub(crate) fn timeout_message(timeout: Duration) -> String {
+    format!("Task timed out after {:.2} seconds", timeout.as_secs_f64())
+}
+
+/// Runs a worker, and returns its exit code. `words` is the runtime's command.
+pub fn main(words: Vec<OsString>) -> u8 {
+    let run = || {
+        let program = prepare(words)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let code = runtime.block_on(supervisor::run(program));
+        // A name lookup that hangs must not keep the task alive.
+        runtime.shutdown_background();
+        code
+    };
+    run().unwrap_or_else(|error| {
+        let _closed = writeln!(std::io::stderr(), "allot: {error:#}");
+        if error.is::<crate::link::LinkError>() {
+            UNREACHABLE
+        } else {
+            1
+        }
+    })
+}
+
+fn prepare(mut words: Vec<OsString>) -> anyhow::Result<Program> {
+    let orders =
+        std::env::var(ORDERS).context("only the functions framework starts this command")?;
+    let orders: Orders = serde_json::from_str(&orders)
+        .context("this agent and the functions framework are incompatible; upgrade the agent")?;
+    let sandbox = PathBuf::from(std::env::var_os("MESOS_SANDBOX").unwrap_or_default());
+    let root = orders.has_archive.then(|| sandbox.join("task"));
+    if let Some(root) = &root {
+        crate::archive::unpack(&sandbox.join(ARCHIVE), root).context("cannot unpack the code")?;
+        let _only_saves_space = std::fs::remove_file(sandbox.join(ARCHIVE));
+    }
+    let client = match orders.client {
+        Client::Python => Some(("client.py", include_str!("client.py"))),
+        Client::Node => Some(("client.cjs", include_str!("client.js"))),
+        Client::Own | Client::Command => None,
+    };
+    if let Some((name, text)) = client {
+        std::fs::write(sandbox.join(name), text).context("cannot write to the sandbox")?;
+        words.push(sandbox.join(name).into());
+    }
+    Ok(Program {
+        orders,
+        words,
+        root,
+    })
+}

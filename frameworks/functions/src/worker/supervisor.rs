@@ -1,0 +1,264 @@
+//! The worker's loop: starts the runtime, enforces the timeout, and reports to the framework.
+
+use std::io;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::ExitStatus;
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_framework_sdk::security::{Credentials, Material};
+use futures_util::FutureExt as _;
+use futures_util::future::LocalBoxFuture;
+use nix::sys::signal::Signal;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::Instant;
+
+use super::calls::Calls;
+use super::output::Output;
+use super::{Client, INIT_TIME, Program, command, runtime, timeout_message};
+use crate::link::{BATCH_LEN, Frame, Item, Link, Outcome};
+
+/// How often a busy worker checks its timeout and sends its log.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// A batch that takes longer was misjudged, and its rest goes to other workers.
+const BATCH_TIME_MAX: Duration = Duration::from_millis(250);
+/// The exit code of a shell whose child was killed.
+const KILLED: u8 = 137;
+
+struct Supervisor {
+    program: Program,
+    calls: Arc<Calls>,
+    output: Output,
+    runtime: Option<LocalBoxFuture<'static, io::Result<ExitStatus>>>,
+    /// When the batch arrived, or the runtime was started, whichever is later.
+    since: Instant,
+    /// The call whose START line is written, unless the batch belongs to a map.
+    logged: Option<Item>,
+    is_announced: bool,
+    is_leaving: bool,
+    /// The next report. It is sent when it has news, or the batch is finished.
+    report: Frame,
+    exit_code: Option<u8>,
+}
+
+pub(super) async fn run(program: Program) -> anyhow::Result<u8> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut worker = Supervisor {
+        program,
+        calls: Arc::default(),
+        output: Output::new()?,
+        runtime: None,
+        since: Instant::now(),
+        logged: None,
+        is_announced: false,
+        is_leaving: false,
+        report: Frame::default(),
+        exit_code: None,
+    };
+    // First, so that the runtime starts while the link is opened.
+    worker.start_runtime();
+    let orders = &worker.program.orders;
+    let credentials = match &orders.authorities {
+        Some(pem) => Credentials::new(Material::from_pem(pem)?)?,
+        None => Credentials::none(),
+    };
+    let mut link = Link::open(&credentials, &orders.url, &orders.path).await?;
+    let mut look = tokio::time::interval(LOOK_EVERY);
+    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut is_looking = false;
+    loop {
+        if let Some(report) = worker.take_report(is_looking)
+            && !link.send(&report).await
+        {
+            return Ok(0);
+        }
+        if let Some(code) = worker.exit_code {
+            link.close().await;
+            return Ok(code);
+        }
+        is_looking = false;
+        let is_busy =
+            !worker.is_announced || !worker.calls.lock().is_idle() || worker.output.has_lines();
+        let exit = async { Some(worker.runtime.as_mut()?.await) };
+        tokio::select! {
+            biased;
+            _ = terminate.recv() => (worker.is_leaving, worker.report.is_leaving) = (true, true),
+            () = worker.calls.changed.notified() => {}
+            frame = link.frames.next() => match frame {
+                Some(frame) => worker.on_batch(frame.items),
+                None => return Ok(0),
+            },
+            Some(status) = exit => worker.on_exit(status),
+            _ = look.tick(), if is_busy => {
+                is_looking = true;
+                worker.check_timeout();
+            }
+            read = worker.output.read() => read?,
+        }
+    }
+}
+
+impl Supervisor {
+    fn timeout(&self) -> Duration {
+        Duration::from_secs(self.program.orders.timeout_secs.into())
+    }
+
+    fn start_runtime(&mut self) {
+        let mut batch = self.calls.lock();
+        (batch.has_polled, batch.has_served, batch.init_error) = (false, false, None);
+        self.since = Instant::now();
+        let started = match self.program.orders.client {
+            Client::Command => Ok(command::start(&self.program, &self.calls).boxed_local()),
+            _ => runtime::start(&self.program, &self.calls, &self.output.writer)
+                .map(|it| it.boxed_local()),
+        };
+        match started {
+            Ok(runtime) => self.runtime = Some(runtime),
+            Err(error) => {
+                let name = self.program.words.first().cloned().unwrap_or_default();
+                let fix = match self.program.orders.client {
+                    Client::Python | Client::Node => {
+                        "install it on the agents, or choose another runtime"
+                    }
+                    Client::Own | Client::Command => {
+                        "check that it exists, is executable and suits the agent"
+                    }
+                };
+                let message = format!("cannot run {}: {error}; {fix}", name.display());
+                self.output.line(&message);
+                (self.report.error, self.exit_code) = (Some(message), Some(1));
+            }
+        }
+    }
+
+    fn on_batch(&mut self, items: Vec<Item>) {
+        self.since = Instant::now();
+        if !self.is_leaving {
+            self.logged = items
+                .first()
+                .filter(|item| !item.request_id.is_empty())
+                .cloned();
+        }
+        if let Some(item) = &self.logged {
+            self.output.line(&format!(
+                "START RequestId: {} Version: $LATEST",
+                item.request_id
+            ));
+        }
+        self.calls.lock().queue.extend(items);
+        self.calls.arrived.notify_waiters();
+        self.restart_if_needed();
+    }
+
+    /// A runtime that has ended is started again only for a call, so a broken one does not loop.
+    fn restart_if_needed(&mut self) {
+        if self.runtime.is_none() && !self.is_leaving && !self.calls.lock().is_idle() {
+            self.start_runtime();
+        }
+    }
+
+    /// Fails the current call, or the one that the runtime did not get to.
+    fn fail(&mut self, kind: &str, message: &str) {
+        let message = self
+            .logged
+            .as_ref()
+            .map_or_else(|| message.to_owned(), |item| item.attributed(message));
+        self.output.drain();
+        self.output.line(&message);
+        let mut batch = self.calls.lock();
+        let outcome = batch
+            .init_error
+            .take()
+            .unwrap_or_else(|| Outcome::error(kind, &message));
+        batch.finish(outcome);
+    }
+
+    fn on_exit(&mut self, status: io::Result<ExitStatus>) {
+        self.runtime = None;
+        let (has_call, has_served) = {
+            let batch = self.calls.lock();
+            (batch.current.is_some(), batch.has_served)
+        };
+        let signal = status.as_ref().ok().and_then(|status| status.signal());
+        if signal == Some(Signal::SIGKILL as i32) || self.is_leaving && signal.is_some() {
+            // Only the agent knows whether it was the memory limit, and says so when the task ends.
+            self.output.drain();
+            (self.is_leaving, self.exit_code) = (true, Some(KILLED));
+            return;
+        }
+        if has_call || !has_served {
+            let message = match status {
+                Ok(status) if status.success() => {
+                    "Runtime exited without providing a reason".to_owned()
+                }
+                Ok(status) => format!("Runtime exited with error: {}", runtime::describe(status)),
+                Err(error) => format!("Runtime exited with error: {error}"),
+            };
+            self.fail("Runtime.ExitError", &message);
+        }
+        self.restart_if_needed();
+    }
+
+    fn check_timeout(&mut self) {
+        let batch = self.calls.lock();
+        let deadline = match &batch.current {
+            Some(current) => current.started + self.timeout(),
+            None if batch.queue.is_empty() && self.is_announced => return,
+            None => {
+                batch.finished.unwrap_or(self.since).max(self.since) + INIT_TIME + self.timeout()
+            }
+        };
+        drop(batch);
+        if Instant::now() >= deadline {
+            self.runtime = None;
+            self.fail("Sandbox.Timedout", &timeout_message(self.timeout()));
+            self.restart_if_needed();
+        }
+    }
+
+    /// What the framework must hear now. At a look, that includes the log and a slow batch's results.
+    fn take_report(&mut self, is_looking: bool) -> Option<Frame> {
+        let mut batch = self.calls.lock();
+        // A runtime that failed to start is ready too: calls then get its error.
+        if !self.is_announced
+            && self.exit_code.is_none()
+            && (batch.has_polled || self.runtime.is_none())
+        {
+            (self.is_announced, self.report.is_ready) = (true, true);
+        }
+        let is_slow = is_looking && self.since.elapsed() >= BATCH_TIME_MAX;
+        if self.is_leaving || is_slow {
+            let kept =
+                usize::from(!self.is_leaving && batch.current.is_none()).min(batch.queue.len());
+            self.report.returned += batch.queue.drain(kept..).len() as u64;
+        }
+        let is_due =
+            batch.is_idle() || is_slow || self.is_leaving || batch.outcomes_len >= BATCH_LEN;
+        if is_due && !batch.outcomes.is_empty() {
+            let took = std::mem::take(&mut batch.busy);
+            self.report.micros = took.as_micros().try_into().unwrap_or(u64::MAX);
+            (self.report.outcomes, batch.outcomes_len) = (std::mem::take(&mut batch.outcomes), 0);
+            self.calls.arrived.notify_waiters();
+            if let Some((item, outcome)) = self.logged.take().zip(self.report.outcomes.first_mut())
+            {
+                let (id, memory) = (item.request_id, self.program.orders.memory_mib);
+                let millis = took.as_secs_f64() * 1e3;
+                self.output.drain();
+                self.output.line(&format!(
+                    "END RequestId: {id}\nREPORT RequestId: {id}\tDuration: {millis:.2} ms\tMemory Size: {memory} MB"
+                ));
+                outcome.log = self.output.take_tail();
+            }
+        }
+        if self.is_leaving && batch.is_idle() {
+            self.exit_code.get_or_insert(0);
+        }
+        let has_news = self.report != Frame::default() || self.exit_code.is_some();
+        // The START line of a call that is quick waits for its result.
+        let has_log = is_looking && self.since.elapsed() >= LOOK_EVERY && self.output.has_lines();
+        (has_news || has_log).then(|| Frame {
+            log: self.output.take_lines(),
+            ..std::mem::take(&mut self.report)
+        })
+    }
+}

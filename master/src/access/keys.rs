@@ -1,0 +1,71 @@
+//! Access keys for AWS Signature Version 4. A key has its owner's current permissions, and is
+//! removed with its owner. Secrets are sealed at the edge.
+
+use allotment_proto::allot::{AccessKeyRecord, AccessKeyView};
+use allotment_security::{Caller, Object, Right};
+
+use super::Access;
+
+/// Enough for several machines and a rotation.
+const KEYS_PER_OWNER_MAX: usize = 10;
+/// The table is one value of the store, and a key takes about 150 bytes of it.
+const KEYS_MAX: usize = 2000;
+
+fn manages(caller: &Caller, key: &AccessKeyView) -> bool {
+    caller.name() == Some(&key.owner) || caller.can(Right::Administer, Object::Cluster)
+}
+
+impl Access {
+    /// Adds a key.
+    ///
+    /// # Errors
+    /// Its owner is no user or service account, or a limit is reached.
+    pub fn add_access_key(&mut self, key: AccessKeyRecord) -> Result<(), String> {
+        let owner = &key.view.owner;
+        if self.named(owner).is_none() {
+            return Err(format!(
+                "\"{owner:.100}\" is not a user or service account; see `allot user list`"
+            ));
+        }
+        let keys = &mut self.table.access_keys;
+        let own = keys.iter().filter(|known| known.view.owner == *owner);
+        if own.count() >= KEYS_PER_OWNER_MAX {
+            return Err(format!(
+                "{owner} has reached the limit of {KEYS_PER_OWNER_MAX} access keys; remove one \
+                 with `allot access-key rm`"
+            ));
+        }
+        if keys.len() >= KEYS_MAX {
+            return Err(format!(
+                "the cluster has reached the limit of {KEYS_MAX} access keys; remove some with \
+                 `allot access-key rm`"
+            ));
+        }
+        keys.push(key);
+        Ok(())
+    }
+
+    /// The keys that `caller` may manage, oldest first.
+    pub fn access_keys(&self, caller: &Caller) -> Vec<AccessKeyView> {
+        let views = self.table.access_keys.iter().map(|key| &key.view);
+        views.filter(|key| manages(caller, key)).cloned().collect()
+    }
+
+    /// Removes a key. `None` if it does not exist or `caller` may not manage it.
+    pub fn remove_access_key(&mut self, caller: &Caller, id: &str) -> Option<AccessKeyView> {
+        let keys = &mut self.table.access_keys;
+        let is_it = |key: &AccessKeyRecord| key.view.id == id && manages(caller, &key.view);
+        let at = keys.iter().position(is_it)?;
+        Some(keys.remove(at).view)
+    }
+
+    /// A key and its owner.
+    pub fn by_access_key(&self, id: &str) -> Option<(&AccessKeyRecord, Caller)> {
+        let key = self
+            .table
+            .access_keys
+            .iter()
+            .find(|key| key.view.id == id)?;
+        Some((key, self.named(&key.view.owner)?))
+    }
+}
