@@ -69,7 +69,10 @@ impl Default for ProvisionSettings {
 impl ProvisionSettings {
     /// Asks registries what tags mean, as an agent with these settings would.
     pub fn tags(&self, web: FetcherSettings) -> Tags {
-        Tags::new(fetcher::web(web), self.registries())
+        Tags::new(
+            fetcher::web(web, allotment_security::Credentials::none()),
+            self.registries(),
+        )
     }
 
     pub(crate) fn registries(&self) -> Registries {

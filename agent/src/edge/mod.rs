@@ -222,7 +222,12 @@ pub async fn start(mut config: Config) -> Result<Running, StartError> {
     };
     let mut held_networks = earlier.held_networks();
     held_networks.retain(|_| config.tasks_outlive_agent);
-    let fetcher = Fetcher::new(config.fetcher.clone(), &work_dir).map_err(unusable)?;
+    let fetcher = Fetcher::new(
+        config.fetcher.clone(),
+        config.credentials.clone(),
+        &work_dir,
+    )
+    .map_err(unusable)?;
     let ip = address::of_host(&advertised(&config, address), address.ip()).await;
     let provisioner = {
         let live = earlier_containers.iter();

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::SystemTime;
 
 use allotment_images::Web;
+use allotment_security::Credentials;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::uri::Scheme;
@@ -30,11 +31,11 @@ type Pool = Client<HttpsConnector<Connector>, Full<Bytes>>;
 type Cached = Mutex<Option<(Option<SystemTime>, Pool)>>;
 
 /// An HTTP client with these settings' proxies and certificate authorities.
-pub(crate) fn web(settings: FetcherSettings) -> Web {
+pub(crate) fn web(settings: FetcherSettings, cluster: Credentials) -> Web {
     let proxies = Arc::new(settings.proxies.unwrap_or_else(Proxies::from_environment));
     let cached = Cached::default();
     Web::new(move |mut request| {
-        let pool = pool(&cached, settings.authorities.as_deref(), &proxies);
+        let pool = pool(&cached, settings.authorities.as_deref(), &cluster, &proxies);
         let proxy = proxies.for_uri(request.uri());
         Box::pin(async move {
             // Inside a tunnel the header would reach the server instead of the proxy.
@@ -54,6 +55,7 @@ pub(crate) fn web(settings: FetcherSettings) -> Web {
 fn pool(
     cached: &Cached,
     authorities: Option<&std::path::Path>,
+    cluster: &Credentials,
     proxies: &Arc<Proxies>,
 ) -> Result<Pool, String> {
     let modified = authorities.and_then(|file| file.metadata().ok()?.modified().ok());
@@ -62,7 +64,7 @@ fn pool(
         return Ok(pool.clone());
     }
     let connector = HttpsConnectorBuilder::new()
-        .with_tls_config(trust::config(authorities)?)
+        .with_tls_config(trust::config(authorities, cluster)?)
         .https_or_http()
         .enable_http1()
         .wrap_connector(Connector(Arc::clone(proxies)));

@@ -77,10 +77,14 @@ impl Fetcher {
     ///
     /// # Errors
     /// Why the cache's folder cannot be used.
-    pub(crate) fn new(settings: FetcherSettings, work_dir: &Path) -> io::Result<Self> {
+    pub(crate) fn new(
+        settings: FetcherSettings,
+        cluster: allotment_security::Credentials,
+        work_dir: &Path,
+    ) -> io::Result<Self> {
         Ok(Self {
             cache: Arc::new(Cache::new(&work_dir.join("fetch"), settings.cache_size)?),
-            web: web(settings.clone()),
+            web: web(settings.clone(), cluster),
             settings,
         })
     }

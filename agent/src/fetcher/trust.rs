@@ -3,6 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use allotment_security::verify::identify;
+use allotment_security::{Credentials, Kind};
+use allotment_types::Timestamp;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -18,9 +21,10 @@ use rustls::{
 ///
 /// # Errors
 /// The file cannot be used.
-pub(super) fn config(file: Option<&Path>) -> Result<ClientConfig, String> {
+pub(super) fn config(file: Option<&Path>, cluster: &Credentials) -> Result<ClientConfig, String> {
     // A damaged or empty system store shows when a server is not trusted.
     let mut verifier = Verifier::new(rustls_native_certs::load_native_certs().certs);
+    verifier.cluster = cluster.clone();
     if let Some(path) = file {
         let failed =
             |why: &dyn std::fmt::Display| format!("{} cannot be used: {why}", path.display());
@@ -48,6 +52,7 @@ pub(super) fn config(file: Option<&Path>) -> Result<ClientConfig, String> {
 struct Verifier {
     roots: RootCertStore,
     listed: Vec<CertificateDer<'static>>,
+    cluster: Credentials,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -58,8 +63,34 @@ impl Verifier {
         Self {
             roots,
             listed,
+            cluster: Credentials::none(),
             algorithms: rustls::crypto::ring::default_provider().signature_verification_algorithms,
         }
+    }
+
+    /// Whether the server is a framework of this cluster, which serves code or input files.
+    ///
+    /// The CA issues a master's host name only to masters, so a framework on that machine lacks it.
+    fn is_framework(
+        &self,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        has_name: bool,
+        now: UnixTime,
+    ) -> bool {
+        let Some(cluster) = self.cluster.material() else {
+            return false;
+        };
+        let mut hosts = cluster
+            .masters
+            .iter()
+            .filter_map(|master| master.rsplit_once(':'));
+        let is_beside_master = hosts.any(|(host, _)| {
+            host.trim_matches(['[', ']'])
+                .eq_ignore_ascii_case(&name.to_str())
+        });
+        let identity = identify(chain, &cluster.roots, Timestamp::from_secs(now.as_secs()));
+        (has_name || is_beside_master) && identity.is_ok_and(|it| it.kind == Kind::Program)
     }
 }
 
@@ -84,6 +115,11 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(leaf)?;
+        let named = verify_server_name(&parsed, name);
+        let chain = [std::slice::from_ref(leaf), intermediates].concat();
+        if self.is_framework(&chain, name, named.is_ok(), now) {
+            return Ok(ServerCertVerified::assertion());
+        }
         let (roots, algorithms) = (&self.roots, self.algorithms.all);
         match verify_server_cert_signed_by_trust_anchor(
             &parsed,
@@ -99,7 +135,7 @@ impl ServerCertVerifier for Verifier {
             }
             verified => verified?,
         }
-        verify_server_name(&parsed, name)?;
+        named?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -141,6 +177,43 @@ mod tests {
         params.not_after = date_time_ymd(2030, 1, 1);
         let certificate = params.self_signed(&KeyPair::generate().unwrap());
         certificate.unwrap().der().clone()
+    }
+
+    #[test]
+    fn only_a_framework_of_the_cluster_may_serve_under_a_masters_name() {
+        let [own, foreign] = [(); 2].map(|()| {
+            let mut params = CertificateParams::default();
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            rcgen::CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+        });
+        let material = allotment_security::credentials::Material {
+            roots: vec![own.der().clone()],
+            masters: vec!["master.example:5050".into()],
+            ..Default::default()
+        };
+        let verifier = Verifier {
+            cluster: Credentials::new(material).unwrap(),
+            ..Verifier::new(Vec::new())
+        };
+        for (issuer, kind, host, is_accepted) in [
+            (&own, "program", "master.example", true),
+            (&own, "program", "own.example", true),
+            (&own, "program", "registry.example", false),
+            (&own, "user", "master.example", false),
+            (&own, "agent", "master.example", false),
+            (&foreign, "program", "master.example", false),
+        ] {
+            let mut params = CertificateParams::new(["own.example".to_owned()]).unwrap();
+            let identity = format!("allot://cluster/{kind}/name").try_into().unwrap();
+            params.subject_alt_names.push(rcgen::SanType::URI(identity));
+            let leaf = params
+                .signed_by(&KeyPair::generate().unwrap(), issuer)
+                .unwrap();
+            let now = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
+            let verified =
+                verifier.verify_server_cert(leaf.der(), &[], &host.try_into().unwrap(), &[], now);
+            assert_eq!(verified.is_ok(), is_accepted, "{kind} at {host}");
+        }
     }
 
     #[test]
