@@ -180,7 +180,9 @@ def main() -> None:
         # Variables must not lead the commands to another cluster, or to another Python.
         path = f"{os.environ['PATH'].split(':')[0]}:/usr/bin:/bin"
         os.environ.clear()
-        os.environ.update(HOME=home, PATH=path, RAY_USAGE_STATS_ENABLED="0", RAY_TMPDIR=home, ALLOT_MASTER="127.0.0.1:5050")
+        os.environ.update(
+            HOME=home, PATH=path, RAY_USAGE_STATS_ENABLED="0", RAY_TMPDIR=home, ALLOT_MASTER="127.0.0.1:5050"
+        )
         Path("echo.py").write_text(ECHO)
         Path("peer.py").write_text(GOOGLE)
         with (

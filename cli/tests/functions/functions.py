@@ -67,7 +67,9 @@ class Member:
         account = pwd.getpwnam(self.user)
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **options}
         identity = {"user": account.pw_uid, "group": account.pw_gid, "extra_groups": []}
-        return subprocess.Popen(["bash", "-c", line], cwd=self.home, env=self.environment, text=True, **identity, **pipes)
+        return subprocess.Popen(
+            ["bash", "-c", line], cwd=self.home, env=self.environment, text=True, **identity, **pipes
+        )
 
     def run(self, line, stdin="", code=0):
         """The stdout and stderr of a shell command that must exit with `code`."""
@@ -122,7 +124,7 @@ class FunctionsTest(unittest.TestCase):
     """The tests of a class share one cluster with four cores."""
 
     maxDiff = None
-    flags = ()
+    flags = master_flags = ()
 
     @classmethod
     def setUpClass(cls):
@@ -134,7 +136,7 @@ class FunctionsTest(unittest.TestCase):
             os.link(os.environ["ALLOT_PROGRAM"], cluster.directory / "allot")
         except OSError:
             shutil.copy(os.environ["ALLOT_PROGRAM"], cluster.directory)
-        cluster.start_master("master-0", "--secure")
+        cluster.start_master("master-0", "--secure", *cls.master_flags)
         cluster.start_agent(resources="cpus:4;mem:4096", flags=["--insecure-registries=localhost:5000"])
         certificates = re.findall("-----BEGIN CERTIFICATE.*?END CERTIFICATE-----\n", cluster.admin.read_text(), re.S)
         (cluster.directory / "ca.pem").write_text("".join(certificates))

@@ -29,7 +29,9 @@ class Clients(FunctionsTest):
         arn = self.create(Environment={"Variables": {"A": "1 '$(x)' é"}})["FunctionArn"]
         client.get_waiter("function_active_v2").wait(FunctionName="f")
         self.assert_rejects("ResourceConflictException", "already exist", self.create)
-        self.assertEqual(self.call("[os.environ['A'], context.invoked_function_arn]", f"{arn}:$LATEST"), ["1 '$(x)' é", arn])
+        self.assertEqual(
+            self.call("[os.environ['A'], context.invoked_function_arn]", f"{arn}:$LATEST"), ["1 '$(x)' é", arn]
+        )
         logged = client.invoke(FunctionName="f", Payload='"print(6 * 7)"', LogType="Tail")["LogResult"]
         self.assertRegex(base64.b64decode(logged).decode(), "^START .*\n42\nEND .*\nREPORT ")
 

@@ -42,7 +42,9 @@ class Events(FunctionsTest):
         self.recorder("queued", "--max-workers 2")
         client = self.alpha.client()
         for n in range(100):
-            self.assertEqual(client.invoke(FunctionName="queued", InvocationType="Event", Payload=str(n))["StatusCode"], 202)
+            self.assertEqual(
+                client.invoke(FunctionName="queued", InvocationType="Event", Payload=str(n))["StatusCode"], 202
+            )
         self.cluster.kill("functions")
         self.cluster.kill("master-0")
         self.cluster.start_master("master-0", "--secure")

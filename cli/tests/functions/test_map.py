@@ -15,6 +15,10 @@ ECHO = "def handler(event, context): return event"
 
 
 class Map(FunctionsTest):
+    # As after `allot setup`, the framework has the master's name, which its certificate cannot have.
+    master_flags = ("--ip=0.0.0.0", "--hostname=127.0.0.2")
+    flags = ("--ip=0.0.0.0", "--advertise=http://127.0.0.2:7090")
+
     def test_a_command_prints_what_a_shell_loop_prints(self):
         shutil.copytree(ROOT / "examples/text", self.alpha.home / "parts")
         for name in ["a b", "$(x);'\"", "é{}", ".hidden"]:
@@ -31,10 +35,14 @@ class Map(FunctionsTest):
         for name, contents in [("1.json", '{\n"a": 1\n}'.encode("utf-16")), ("2.jsonl", "2\n3\n"), ("3.bin", b"\xff")]:
             self.alpha.write(f"events/{name}", contents)
         results = map(json.loads, self.alpha.sh("allot map --code echo.py --input 'events/*'").splitlines())
-        self.assertEqual([*results], [{"a": 1}, 2, 3, {"path": "events/3.bin", "body": "/w==", "isBase64Encoded": True}])
+        self.assertEqual(
+            [*results], [{"a": 1}, 2, 3, {"path": "events/3.bin", "body": "/w==", "isBase64Encoded": True}]
+        )
 
     def test_failed_inputs_are_retried_and_reported(self):
-        script = f"cd {self.shared}; echo >> $1; [ $(wc -l < $1) -ge $1 ] && echo $1 || {{ echo too early >&2; exit 7; }}"
+        script = (
+            f"cd {self.shared}; echo >> $1; [ $(wc -l < $1) -ge $1 ] && echo $1 || {{ echo too early >&2; exit 7; }}"
+        )
         self.alpha.write("flaky.sh", script)
         out, err = self.alpha.run("allot map -- sh flaky.sh", "3\n4\n1\n", code=1)
         self.assertEqual(out, "3\n1\n")
@@ -77,10 +85,19 @@ class Map(FunctionsTest):
                             os.kill(pid, signal.SIGKILL)
             self.assertEqual((process.stdout.read(), process.wait()), ("", 0))
 
+    def test_a_worker_that_is_asked_to_stop_does_not_interrupt_its_input(self):
+        self.alpha.write("slow.sh", "trap 'echo partial; exit' TERM; sleep 1.01; echo $1")
+        process = self.alpha.start("seq 3 | allot map --retries 0 --max-workers 1 -- sh slow.sh")
+        (worker,) = eventually("an input runs", lambda: pids("^sleep 1.01") and self.workers())
+        self.cluster.allot("task", "kill", worker["id"])
+        self.assertEqual(process.communicate()[0], "1\n2\n3\n")
+
     def test_a_terminal_shows_progress_and_ctrl_c_stops_everything(self):
         screen, terminal = pty.openpty()
         termios.tcsetwinsize(terminal, (24, 100))
-        with self.alpha.start("TERM=xterm exec allot map -- sleep < <(printf '0\n991\n992\n')", stderr=terminal) as process:
+        with self.alpha.start(
+            "TERM=xterm exec allot map -- sleep < <(printf '0\n991\n992\n')", stderr=terminal
+        ) as process:
             os.close(terminal)
             shown = bytearray()
             eventually("the bar shows one of three", lambda: shown.extend(os.read(screen, 4096)) or b" 1/3" in shown)
@@ -96,5 +113,7 @@ class Rust(FunctionsTest):
         for name in ("primes", "echo"):
             shutil.copy(f"{os.environ['MAP_EXAMPLES']}/{name}", self.alpha.home)
         self.assertEqual(self.alpha.sh("./primes"), "78498 primes\n")
-        self.assertEqual(self.alpha.sh("./echo 5000 --env=PANIC_AT=13"), "13 failed: Panic: 13 is unlucky\n4999 correct\n")
+        self.assertEqual(
+            self.alpha.sh("./echo 5000 --env=PANIC_AT=13"), "13 failed: Panic: 13 is unlucky\n4999 correct\n"
+        )
         self.assertIn("Ended", self.alpha.run("./echo 5 --role=beta", code=1)[1])

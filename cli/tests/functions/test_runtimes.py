@@ -120,8 +120,12 @@ class Runtimes(FunctionsTest):
 
     def test_images_run_and_an_update_follows_a_moved_tag(self):
         storage = {"filesystem": {"rootdirectory": str(self.shared / "registry")}}
-        settings = self.alpha.write("registry.yml", json.dumps({"version": "0.1", "storage": storage, "http": {"addr": "127.0.0.1:5000"}}))
-        registry = subprocess.Popen(["docker-registry", "serve", settings], stdout=subprocess.DEVNULL, stderr=subprocess.STDOUT)
+        settings = self.alpha.write(
+            "registry.yml", json.dumps({"version": "0.1", "storage": storage, "http": {"addr": "127.0.0.1:5000"}})
+        )
+        registry = subprocess.Popen(
+            ["docker-registry", "serve", settings], stdout=subprocess.DEVNULL, stderr=subprocess.STDOUT
+        )
         self.addCleanup(registry.wait)
         self.addCleanup(registry.kill)
 
@@ -140,7 +144,14 @@ class Runtimes(FunctionsTest):
         self.alpha.deploy("zip", "--runtime shell --handler a.b")
         self.assertEqual(self.alpha.invoke("zip", 5), ["1", "a.b", 5])
         for release in "12":
-            copy = ["skopeo", "copy", "--quiet", "--preserve-digests", "--src-tls-verify=false", "--dest-tls-verify=false"]
+            copy = [
+                "skopeo",
+                "copy",
+                "--quiet",
+                "--preserve-digests",
+                "--src-tls-verify=false",
+                "--dest-tls-verify=false",
+            ]
             subprocess.check_call([*copy, f"docker://{images}/lambda:{release}", f"docker://{images}/lambda:latest"])
             self.alpha.sh(f"allot function deploy moved --image {images}/lambda --handler own --timeout 60")
             self.assertEqual(self.alpha.invoke("moved", 5), [release, "own", 5])

@@ -37,7 +37,9 @@ class Teams(FunctionsTest):
             eventually("the cluster is full", lambda: len(self.workers("alpha")) == 4)
             self.assertEqual(self.beta.sh("allot run --role beta --cpus 2 -- echo done"), "done\n")
             maps.append(self.beta.start(BUSY))
-            eventually("each has half", lambda: sorted(t["role"] for t in self.workers()) == ["alpha"] * 2 + ["beta"] * 2)
+            eventually(
+                "each has half", lambda: sorted(t["role"] for t in self.workers()) == ["alpha"] * 2 + ["beta"] * 2
+            )
         finally:
             for process in maps:
                 self.stop(process)
@@ -51,7 +53,9 @@ class Teams(FunctionsTest):
         self.assert_rejects(denied, "nobody", self.beta.client("logs").filter_log_events, logGroupName="/aws/lambda/f")
         self.assertIn("run:alpha", self.beta.run("allot map --role alpha -- echo", code=2)[1])
 
-        busy = self.alpha.start("""exec allot map --function f < <(yes '"time.sleep(0.2) or [os.getcwd(), os.getenv(\\"AWS_LAMBDA_RUNTIME_API\\")]"')""")
+        busy = self.alpha.start(
+            """exec allot map --function f < <(yes '"time.sleep(0.2) or [os.getcwd(), os.getenv(\\"AWS_LAMBDA_RUNTIME_API\\")]"')"""
+        )
         try:
             directory, api = json.loads(busy.stdout.readline())
             self.assertEqual(self.beta.invoke("g", f"os.path.exists('{directory}/f.py')"), False)
@@ -76,5 +80,9 @@ class Teams(FunctionsTest):
         client.list_functions()
         self.alpha.sh(f"allot access-key rm {key['id']}")
         self.assert_rejects(
-            "UnrecognizedClientException", "invalid", eventually, what="it fails", look=lambda: not client.list_functions()
+            "UnrecognizedClientException",
+            "invalid",
+            eventually,
+            what="it fails",
+            look=lambda: not client.list_functions(),
         )

@@ -205,7 +205,11 @@ impl Launcher {
             network,
             ipc: isolation.ipc,
             hostname: launch.hostname.clone(),
-            stop_signal: (launch.stop_signal > 0).then_some(launch.stop_signal),
+            stop_signal: match launch.wrapper() {
+                [] => (launch.stop_signal > 0).then_some(launch.stop_signal),
+                // The wrapper alone gets it, and decides when its command stops.
+                _ => Some(libc::SIGTERM),
+            },
             pid_namespace,
             shared_pid,
             bound_to: (!self.outlive).then(getpid),
