@@ -21,8 +21,12 @@ RUNTIMES = {"ric": "awslambdaric", "python3": "built-in client"}
 """The functions are named after their runtimes."""
 
 RAY = """
-import ray, time
-ray.init(include_dashboard=False, _node_ip_address="127.0.0.1", logging_level="error")
+import os, pathlib, time
+# Without these, Ray looks for its address by an outside route, and asks cloud metadata services.
+os.environ["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"
+(pathlib.Path.home() / "ray_bootstrap_config.yaml").write_text("provider: {type: local}")
+import ray
+ray.init(include_dashboard=False, logging_level="error")
 echo = ray.remote(lambda n: n)
 ray.get([echo.remote(n) for n in range(2000)])
 start = time.perf_counter()

@@ -89,9 +89,11 @@ class Clients(FunctionsTest):
 
     def test_a_call_that_boto3_repeats_after_its_read_timeout_runs_once(self):
         self.create()
-        self.client = self.alpha.client(read_timeout=0.5, retries={"total_max_attempts": 8})
-        runs = self.shared / "runs"
-        event = json.dumps(f"os.system('echo run >> {runs}; sleep 1')")
+        self.call("'warm'")
+        self.client = self.alpha.client(read_timeout=3, retries={"total_max_attempts": 8})
+        runs, release = self.shared / "runs", self.shared / "release"
+        self.client.meta.events.register_first("needs-retry.lambda.Invoke", lambda **_: release.touch())
+        event = json.dumps(f"os.system('echo run >> {runs}; until [ -e {release} ]; do sleep 0.1; done; sleep 1')")
         response = self.client.invoke(FunctionName="f", Payload=event)
         self.assertGreater(response["ResponseMetadata"]["RetryAttempts"], 0)
         self.assertEqual(runs.read_text(), "run\n")
