@@ -57,6 +57,8 @@ def _prepare(directory: Path) -> None:
     socket.sethostname(NAME)
     run("ip", "link", "set", "lo", "up")
     run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/run")
+    # Containers with the host's IPC see this size, which would otherwise depend on the machine's memory.
+    run("mount", "-t", "tmpfs", "-o", "size=24681188k", "tmpfs", "/dev/shm")
     directory.chmod(0o755)
     ROOT.mkdir()
     run("mount", "--bind", str(directory), str(ROOT))
