@@ -331,7 +331,12 @@ impl Masters for MastersService {
                 () = self.handover.ended() => return Err(stopping()),
             }
         };
-        view.leading &= !self.handover.has_begun();
+        let is_resigning = view.leading && self.handover.has_begun();
+        // A caller that waits takes "no leader" for a lost quorum. After an error it asks the others.
+        if is_resigning && !view.alone && !wait.is_zero() && request.revision.is_none() {
+            return Err(stopping());
+        }
+        view.leading &= !is_resigning;
         let leader = view.leader_seen_from(me);
         let (masters, authorities, revision) = self.membership();
         Ok(Response::new(allot::GetLeaderResponse {
