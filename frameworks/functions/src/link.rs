@@ -1,6 +1,6 @@
 //! The stream between the framework and a worker, or the client of a map.
 //!
-//! It is one HTTP request whose body and response both consist of [`Frame`]s, each after its length.
+//! It is one HTTP request whose body and response both consist of frames, each after its length.
 
 use std::convert::Infallible;
 use std::time::Duration;
