@@ -161,11 +161,36 @@ fn told(news: StoreNews) -> BoxStream<allot::StoreWatchEvent> {
     }
 }
 
+/// The namespace of `allot stack`, which all teams share. Its keys are `TABLE/TEAM/...`.
+const STACKS_NAMESPACE: &str = "allotment/stacks";
+
+/// A key or prefix of a team needs `run:/TEAM`. All others, with the team `-`, need an administrator.
+fn may_use_stacks(call: &Call, key: &str) -> Result<(), Status> {
+    let mut parts = key.splitn(3, '/').skip(1);
+    let allowed = match (parts.next(), parts.next()) {
+        (Some(team), Some(_)) if team.starts_with(|c: char| c.is_ascii_lowercase()) => {
+            let path = format!("/{team}");
+            call.caller.may(Right::Run, Object::App(&path))
+        }
+        _ => call.caller.may(Right::Administer, Object::Cluster),
+    };
+    allowed.map_err(denied)
+}
+
 impl CoreService {
     /// Whether a namespace is the caller's. One without an owner goes to the first caller who writes
     /// to it, or who reads it without cluster-wide `run`: a watch must not outlive another's claim.
-    async fn owns(&self, call: &Call, namespace: &str, writes: bool) -> Result<(), Status> {
+    async fn owns(
+        &self,
+        call: &Call,
+        namespace: &str,
+        keys: &[&str],
+        writes: bool,
+    ) -> Result<(), Status> {
         call.about(format!("namespace {namespace}"));
+        if namespace == STACKS_NAMESPACE {
+            return keys.iter().try_for_each(|key| may_use_stacks(call, key));
+        }
         if [
             NAMESPACE,
             SECRETS_NAMESPACE,
@@ -205,11 +230,14 @@ impl Store for CoreService {
     ) -> Result<Response<allot::StoreCommitResponse>, Status> {
         let call = Call::of(&request);
         let request = request.into_inner();
-        // Service accounts renew their leases all the time.
-        if call.caller.kind() == Some(Kind::User) {
+        // Service accounts renew their leases all the time, and so does `allot stack`.
+        let is_renewal = request.namespace == STACKS_NAMESPACE
+            && matches!(&request.operations[..], [op] if op.key.starts_with("lease/") && op.lease_ms.is_some() && op.expected_version() > 0);
+        if call.caller.kind() == Some(Kind::User) && !is_renewal {
             call.audit();
         }
-        self.owns(&call, &request.namespace, true).await?;
+        let keys: Vec<&str> = request.operations.iter().map(|op| &*op.key).collect();
+        self.owns(&call, &request.namespace, &keys, true).await?;
         match self.ask(Request::StoreCommit(request)).await? {
             Reply::Committed(version) => Ok(Response::new(allot::StoreCommitResponse { version })),
             _ => Err(mismatch()),
@@ -224,7 +252,8 @@ impl Store for CoreService {
     ) -> Result<Response<Self::ListStream>, Status> {
         let call = Call::of(&request);
         let request = request.into_inner();
-        self.owns(&call, &request.namespace, false).await?;
+        self.owns(&call, &request.namespace, &[&request.prefix], false)
+            .await?;
         match self.ask(Request::StoreList(request)).await? {
             Reply::Entries(entries) => {
                 let entries = entries.into_iter();
@@ -244,7 +273,8 @@ impl Store for CoreService {
         self.open()?;
         let call = Call::of(&request);
         let request = request.into_inner();
-        self.owns(&call, &request.namespace, false).await?;
+        self.owns(&call, &request.namespace, &[&request.prefix], false)
+            .await?;
         let (outbox, outgoing, _) = outbox(Bound::STORE_WATCHER);
         let watch = Event::StoreWatch(request, outbox);
         self.events.send(watch).await.map_err(|_| stopping())?;
