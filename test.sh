@@ -124,7 +124,7 @@ lint_python() {
         frameworks/batch/python/src frameworks/functions/src/worker; do
         "$tools/bin/mypy" --strict --cache-dir=/dev/null "$directory" || return
     done
-    "$tools/bin/mypy" --strict --cache-dir=/dev/null --ignore-missing-imports examples/functions
+    "$tools/bin/mypy" --strict --cache-dir=/dev/null --ignore-missing-imports examples/functions examples/stacks
 }
 
 lint_rust() {

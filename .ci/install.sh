@@ -139,6 +139,14 @@ fill_wheels() {
     "$cache/aws/bin/pip" download --quiet --only-binary :all: --dest "$1" $2
 }
 
+# The programs that the readers of stack templates are compared with.
+fill_templates() {
+    /usr/bin/python3 -m venv "$1"
+    # shellcheck disable=SC2086
+    "$1/bin/pip" install --quiet --no-compile $2
+}
+
 cached htcondor trixie
+cached templates 'tosca-parser==2.15.0 aws-sam-translator==1.115.0'
 cached aws 'awscli==1.45.11 moto==5.2.1 flask==3.1.2 flask-cors==6.0.1'
 cached wheels 'awslambdaric==4.2.3 boto3==1.43.11 pillow==13.0.0 mangum==0.22.0'

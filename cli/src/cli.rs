@@ -10,7 +10,7 @@ use crate::context::{self, COMMON, Connection, Context};
 use crate::{
     access, app, completions, condor, demo, doctor, events, framework, frameworks, function, help,
     image, job, kubernetes, local, manual, map, network, node, output, pool, role, roles, run,
-    serve, setup, sim, task, top, usage, why,
+    serve, setup, sim, stack, task, top, usage, why,
 };
 
 /// A cluster manager in the two-level style of Apache Mesos.
@@ -73,6 +73,8 @@ enum Command {
     Map(Box<map::Args>),
     /// Run Kubernetes workloads with kubectl and helm
     Kubernetes(Box<kubernetes::Args>),
+    /// Deploy a whole site from a TOSCA or CloudFormation template
+    Stack(Box<stack::Args>),
     /// List, drain and manage nodes (agents)
     Node(node::Args),
     /// Manage pools of agents that grow with demand (autoscaling)
@@ -264,6 +266,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Function(args) => function::run(&ctx, args).boxed_local(),
         Command::Map(args) => map::run(&ctx, *args).boxed_local(),
         Command::Kubernetes(args) => kubernetes::run(&ctx, *args).boxed_local(),
+        Command::Stack(args) => stack::run(&ctx, *args).boxed_local(),
         Command::Node(args) => node::run(&ctx, args).boxed_local(),
         Command::Pool(args) => pool::run(&ctx, args).boxed_local(),
         Command::Network(args) => network::run(&ctx, args).boxed_local(),

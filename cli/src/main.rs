@@ -54,6 +54,7 @@ mod setup;
 mod signals;
 mod sim;
 mod spark;
+mod stack;
 mod task;
 mod top;
 mod usage;

@@ -35,7 +35,7 @@ use crate::context::Context;
 use crate::exit::{self, Failure};
 use crate::output;
 use once::{Once, Stage};
-use progress::Progress;
+pub(crate) use progress::Progress;
 use streams::Streams;
 pub(crate) use task::variables;
 use terminal::Typing;

@@ -141,13 +141,13 @@ fn tell<T: Serialize>(
 
 /// What the services framework says of an app.
 #[derive(Debug, Serialize, Deserialize)]
-struct WhyApp {
-    lines: Vec<String>,
+pub(crate) struct WhyApp {
+    pub(crate) lines: Vec<String>,
     #[serde(flatten)]
     rest: serde_json::Map<String, serde_json::Value>,
 }
 
-async fn why_app(ctx: &Context, id: &str) -> anyhow::Result<WhyApp> {
+pub(crate) async fn why_app(ctx: &Context, id: &str) -> anyhow::Result<WhyApp> {
     let url = format!("{}/v2/apps{id}/why", ctx.services_url().await?);
     http::request(Peer::Services, Method::GET, &url, None)
         .await?
@@ -164,7 +164,7 @@ fn job(subject: &str) -> Option<(u32, Option<u32>)> {
 }
 
 /// Asks about one job; of a whole cluster, about the first that is not running.
-async fn why_job(
+pub(crate) async fn why_job(
     ctx: &Context,
     (cluster, proc): (u32, Option<u32>),
 ) -> anyhow::Result<(JobId, WhyJobResponse)> {

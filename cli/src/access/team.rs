@@ -65,13 +65,13 @@ struct Add {
 }
 
 #[derive(Debug, Serialize)]
-struct Team {
-    name: String,
+pub(crate) struct Team {
+    pub(crate) name: String,
     unix_user: String,
-    members: Vec<String>,
+    pub(crate) members: Vec<String>,
 }
 
-fn teams_of(access: &AccessView) -> Vec<Team> {
+pub(crate) fn teams_of(access: &AccessView) -> Vec<Team> {
     let team = |name: &String| {
         let rights = teams::grants(name).map(|grant| grant.to_string());
         let principals = access.principals.iter();
@@ -176,7 +176,7 @@ async fn set_share(ctx: &Context, args: &Add) -> anyhow::Result<()> {
 }
 
 /// Without `apps` or `groups`, this leaves the contents of an existing group alone.
-async fn create_group(ctx: &Context, team: &str) -> anyhow::Result<()> {
+pub(crate) async fn create_group(ctx: &Context, team: &str) -> anyhow::Result<()> {
     let url = format!("{}/v2/groups/{team}", ctx.services_url().await?);
     let body = json!({"id": format!("/{team}"), "enforceRole": true}).to_string();
     let reply = crate::http::request(Peer::Services, Method::PUT, &url, Some(body.into())).await?;

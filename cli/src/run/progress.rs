@@ -11,14 +11,14 @@ use crate::output;
 
 /// What was said last.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     told: String,
     bar: Option<ProgressBar>,
 }
 
 impl Progress {
     /// Shows what the agent says.
-    pub(super) fn tell(&mut self, text: &str) {
+    pub(crate) fn tell(&mut self, text: &str) {
         if text == self.told {
             return;
         }
@@ -32,7 +32,7 @@ impl Progress {
     }
 
     /// The wait is over.
-    pub(super) fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
         }

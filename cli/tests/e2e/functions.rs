@@ -18,8 +18,12 @@ fn tools() -> PathBuf {
         .with_file_name("")
 }
 
-/// Runs a Python module or class on a network of its own.
 fn python(test: &str) -> Command {
+    python_in("aws", test)
+}
+
+/// Runs a Python module or class on a network of its own, in one of the tools' environments.
+pub(crate) fn python_in(environment: &str, test: &str) -> Command {
     require_root();
     let mut command = Command::new("unshare");
     command
@@ -29,12 +33,12 @@ fn python(test: &str) -> Command {
             "-c",
             r#"ip link set lo up && exec "$0" -B -m unittest "$1""#,
         ])
-        .arg(tools().join("aws/bin/python"))
+        .arg(tools().join(environment).join("bin/python"))
         .arg(test)
         .env("ALLOT_PROGRAM", env!("CARGO_BIN_EXE_allot"))
         .env(
             "PYTHONPATH",
-            format!("{ROOT}/cli/tests/functions:{ROOT}/cli/tests/mesos"),
+            format!("{ROOT}/cli/tests/functions:{ROOT}/cli/tests/mesos:{ROOT}/cli/tests/stacks"),
         );
     command
 }

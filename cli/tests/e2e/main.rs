@@ -56,6 +56,7 @@ mod service_network;
 mod sharing;
 mod site;
 mod spark;
+mod stacks;
 mod standby;
 mod teams;
 mod terminal;

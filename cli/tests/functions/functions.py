@@ -54,13 +54,31 @@ def pids(pattern):
     return [int(pid) for pid in found.stdout.split()]
 
 
+def install(cluster):
+    """Other users may have no access to the build directory."""
+    try:
+        os.link(os.environ["ALLOT_PROGRAM"], cluster.directory / "allot")
+    except OSError:
+        shutil.copy(os.environ["ALLOT_PROGRAM"], cluster.directory)
+
+
+def join(cluster, *frameworks):
+    """Starts frameworks with their own service accounts, and waits until they serve."""
+    for name in frameworks:
+        place = "data" if name in ("batch", "pools") else "credentials"
+        token = cluster.allot("token", "add", "program", name)
+        cluster.start(name, name, "--join", token, f"--{place}={cluster.directory / name}")
+        command = {"services": "app", "batch": "job", "pools": "pool"}.get(name, name)
+        eventually(f"{name} serves", lambda command=command: cluster.run(command, "list").returncode == 0)
+
+
 class Member:
-    def __init__(self, cluster, user, team):
+    def __init__(self, cluster, user, team, token=None):
         self.cluster, self.user, self.home = cluster, user, cluster.directory / user
         self.home.mkdir()
         shutil.chown(self.home, user)
         self.environment = {"PATH": f"{cluster.directory}:{os.environ['PATH']}", "HOME": str(self.home)}
-        token = cluster.allot("user", "add", user, f"run:{team}", f"run:/{team}", "run:/batch")
+        token = token or cluster.allot("user", "add", user, f"run:{team}", f"run:/{team}", "run:/batch")
         self.sh(f"allot login {token}")
 
     def start(self, line, **options):
@@ -131,11 +149,7 @@ class FunctionsTest(unittest.TestCase):
         cluster = cls.cluster = Cluster()
         cls.addClassCleanup(cluster.stop)
         cls.addClassCleanup(lambda: print(*(f"--- {name}\n{log[-1500:]}" for name, log in cluster.logs().items())))
-        # Other users may have no access to the build directory.
-        try:
-            os.link(os.environ["ALLOT_PROGRAM"], cluster.directory / "allot")
-        except OSError:
-            shutil.copy(os.environ["ALLOT_PROGRAM"], cluster.directory)
+        install(cluster)
         cluster.start_master("master-0", "--secure", *cls.master_flags)
         cluster.start_agent(resources="cpus:4;mem:4096", flags=["--insecure-registries=localhost:5000"])
         certificates = re.findall("-----BEGIN CERTIFICATE.*?END CERTIFICATE-----\n", cluster.admin.read_text(), re.S)

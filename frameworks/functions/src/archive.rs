@@ -36,8 +36,16 @@ pub struct Packer {
 }
 
 impl Packer {
+    /// Leaves out Python's bytecode, which differs between two checkouts of the same sources.
+    pub fn without_bytecode() -> Self {
+        Self {
+            omits_bytecode: true,
+            ..Self::default()
+        }
+    }
+
     /// Adds a file with these contents.
-    fn add_bytes(&mut self, name: &str, contents: Vec<u8>, is_executable: bool) {
+    pub fn add_bytes(&mut self, name: &str, contents: Vec<u8>, is_executable: bool) {
         self.len += contents.len() as u64;
         self.files
             .insert(name.to_owned(), (contents, is_executable));
@@ -156,16 +164,12 @@ pub fn pack(path: &Path) -> anyhow::Result<Vec<u8>> {
         None if metadata.permissions().mode() & 0o100 != 0 => "bootstrap",
         _ => &name,
     };
-    let attempt = |omits_bytecode| {
-        let mut packer = Packer {
-            omits_bytecode,
-            ..Packer::default()
-        };
+    let attempt = |mut packer: Packer| {
         packer.add_path(name, path)?;
         packer.finish()
     };
     // The code may fit the limits without its bytecode.
-    attempt(false).or_else(|_| attempt(true))
+    attempt(Packer::default()).or_else(|_| attempt(Packer::without_bytecode()))
 }
 
 /// Reads an archive completely, and returns its files.

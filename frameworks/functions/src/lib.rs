@@ -4,7 +4,7 @@
 //!
 //! - [`definition`], [`trigger`], [`schedule`], [`runtimes`], [`archive`], [`detect`]: what users define.
 //! - `core`: all decisions. `gateway`: HTTP requests as events. Both are pure.
-//! - `edge`: the routes and the data directory. `s3`: the listings of buckets.
+//! - `edge`: the routes and the data directory. [`s3`]: the client for buckets.
 //! - [`worker`]: the program in each task. [`map`]: the client of a map. [`link`]: their streams.
 
 pub mod archive;
@@ -16,7 +16,7 @@ mod gateway;
 pub mod link;
 pub mod map;
 pub mod runtimes;
-mod s3;
+pub mod s3;
 pub mod schedule;
 pub mod trigger;
 pub mod worker;

@@ -45,7 +45,7 @@ fn built_in(name: &str) -> Option<Runtime> {
 }
 
 /// Whether a runtime needs no configuration.
-pub(crate) fn is_built_in(name: &str) -> bool {
+pub fn is_built_in(name: &str) -> bool {
     built_in(name).is_some()
 }
 

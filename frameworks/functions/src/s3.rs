@@ -1,4 +1,4 @@
-//! A small S3 client: it lists a bucket, with path-style addresses.
+//! A small S3 client: it creates and lists a bucket, with path-style addresses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use allotment_framework_sdk::security::sigv4::{self, AccessKey};
 use allotment_framework_sdk::security::{Pool, web_client};
 use axum::body::Body;
 use bytes::Bytes;
-use http::{Request, StatusCode};
+use http::{Method, Request, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
@@ -27,7 +27,7 @@ const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// One bucket on one server.
 #[derive(Debug)]
-pub(crate) struct Bucket {
+pub struct Bucket {
     url: String,
     region: String,
     key: Option<AccessKey>,
@@ -59,10 +59,7 @@ impl Bucket {
     ///
     /// # Errors
     /// They name no server.
-    pub(crate) fn new(
-        bucket: &str,
-        environment: &BTreeMap<String, String>,
-    ) -> Result<Self, String> {
+    pub fn new(bucket: &str, environment: &BTreeMap<String, String>) -> Result<Self, String> {
         let get = |name: &str| environment.get(name).cloned();
         let endpoint =
             s3_endpoint(environment).ok_or("no S3 server is known: set AWS_ENDPOINT_URL_S3")?;
@@ -79,6 +76,32 @@ impl Bucket {
             }),
             pool: web_client()?,
         })
+    }
+
+    /// Whether the bucket exists.
+    ///
+    /// # Errors
+    /// The server is unreachable, or rejects the credentials.
+    pub async fn exists(&self) -> Result<bool, String> {
+        match self.send(Method::HEAD, "").await?.0 {
+            StatusCode::OK => Ok(true),
+            StatusCode::NOT_FOUND => Ok(false),
+            status => Err(self.rejection("find", status)),
+        }
+    }
+
+    /// Creates the bucket, unless it exists.
+    ///
+    /// # Errors
+    /// As [`Self::exists`].
+    pub async fn create(&self) -> Result<(), String> {
+        if self.exists().await? {
+            return Ok(());
+        }
+        match self.send(Method::PUT, "").await?.0 {
+            StatusCode::OK => Ok(()),
+            status => Err(self.rejection("create", status)),
+        }
     }
 
     /// All objects whose keys start with `prefix`.
@@ -120,29 +143,34 @@ impl Bucket {
             "?list-type=2&prefix={}{rest}",
             utf8_percent_encode(prefix, UNRESERVED)
         );
-        match self.get(&query).await? {
+        match self.send(Method::GET, &query).await? {
             (StatusCode::OK, body) => quick_xml::de::from_reader(&body[..]).map_err(|_| {
                 format!(
                     "{} did not return an S3 listing; check AWS_ENDPOINT_URL_S3",
                     self.url
                 )
             }),
-            (status, _) => Err(self.rejection(status)),
+            (status, _) => Err(self.rejection("list", status)),
         }
     }
 
-    fn rejection(&self, status: StatusCode) -> String {
+    fn rejection(&self, verb: &str, status: StatusCode) -> String {
         let fix = match status {
             StatusCode::NOT_FOUND => "create the bucket first",
             StatusCode::FORBIDDEN => "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
             _ => "check AWS_ENDPOINT_URL_S3 and the server's log",
         };
-        format!("cannot list the bucket {}: HTTP {status}; {fix}", self.url)
+        format!(
+            "cannot {verb} the bucket {}: HTTP {status}; {fix}",
+            self.url
+        )
     }
 
-    async fn get(&self, query: &str) -> Result<(StatusCode, Bytes), String> {
+    async fn send(&self, method: Method, query: &str) -> Result<(StatusCode, Bytes), String> {
         let exchange = async {
-            let request = Request::get(format!("{}{query}", self.url));
+            let request = Request::builder()
+                .method(method)
+                .uri(format!("{}{query}", self.url));
             let (mut head, ()) = request.body(())?.into_parts();
             if let Some(key) = &self.key {
                 sigv4::sign(&mut head, &[], key, &self.region, "s3", now());

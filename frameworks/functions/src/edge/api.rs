@@ -35,6 +35,7 @@ pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
         .route("/v1/functions/{name}/logs", Access::PerObject, get(logs))
         .route("/v1/functions/{name}/failed", Access::PerObject, failed)
         .local("/v1/functions/{name}/map", Access::PerObject, post(map))
+        .route("/v1/function-runtimes", Access::PerObject, get(runtimes))
         .route("/v1/function-code", Access::PerObject, post(upload))
         .route(
             "/v1/function-code/{role}/{hash}/{token}",
@@ -46,6 +47,11 @@ pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
             Access::Token,
             post(connect),
         )
+}
+
+/// The names of the runtimes that the operator has configured.
+async fn runtimes(State(process): State<Arc<Process>>) -> Json<Vec<String>> {
+    Json(process.service.config.runtimes.0.keys().cloned().collect())
 }
 
 async fn list(visit: Visit) -> Result<Json<Vec<FunctionView>>, Failure> {

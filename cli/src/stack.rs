@@ -1,0 +1,143 @@
+//! `allot stack`: the edge of `allotment_stacks`, which acts with the caller's permissions.
+//!
+//! - `template`: the flags and files of a template. `identity`: the caller and the stack's name.
+//! - `change`: apply, rollback and rm. `lease`: one of those at a time. `secrets`: secret inputs.
+//! - `session`, `resources`, `jobs`: the engine's view of the cluster. `view`: what is printed.
+
+mod change;
+mod identity;
+mod jobs;
+mod lease;
+mod resources;
+mod secrets;
+mod session;
+mod template;
+mod view;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use allotment_stacks::StackName;
+
+use crate::context::Context;
+use crate::output::Watch;
+use crate::roles::duration;
+
+/// Arguments of `allot stack`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Show what applying a TOSCA or CloudFormation template would change
+    ///
+    /// Example: `allot stack plan site.yaml --input team=physics`
+    Plan {
+        #[command(flatten)]
+        template: template::Args,
+        /// Plan for an empty cluster, without connecting to one; missing inputs are listed, and are
+        /// not an error
+        #[arg(long)]
+        offline: bool,
+    },
+    /// Create or update a stack from a template, and wait until it is healthy
+    ///
+    /// Run it again to resume after an interruption.
+    ///
+    /// Example: `allot stack apply site.yaml --input team=physics`
+    Apply {
+        #[command(flatten)]
+        template: template::Args,
+        /// Leave the resources as they are after a failure, so that you can inspect them
+        #[arg(long)]
+        no_rollback: bool,
+        #[command(flatten)]
+        pace: Pace,
+    },
+    /// List stacks
+    ///
+    /// Example: `allot stack list`
+    #[command(visible_alias = "ls")]
+    List {
+        /// List only this team's stacks [default: all that you may change]
+        team: Option<String>,
+        #[command(flatten)]
+        watch: Watch,
+    },
+    /// Show a stack's status, resources, drift, outputs and revisions
+    ///
+    /// Example: `allot stack show site`
+    Show {
+        /// Name of the stack, as NAME or TEAM/NAME
+        stack: StackName,
+    },
+    /// Return to an earlier revision, or undo an unfinished apply
+    ///
+    /// Example: `allot stack rollback site --to 3`
+    Rollback {
+        #[command(flatten)]
+        stored: Stored,
+        /// Return to this revision [default: the previous one; the latest after an unfinished apply]
+        #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u32).range(1..))]
+        to: Option<u32>,
+    },
+    /// Delete a stack and its resources; buckets and volumes are kept
+    ///
+    /// Example: `allot stack rm site`
+    Rm {
+        #[command(flatten)]
+        stored: Stored,
+    },
+}
+
+/// The flags of the commands that need no template.
+#[derive(Debug, clap::Args)]
+struct Stored {
+    /// Name of the stack, as NAME or TEAM/NAME
+    stack: StackName,
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Destroy the persistent volumes of the apps that are deleted or replaced
+    #[arg(long)]
+    delete_volumes: bool,
+    #[command(flatten)]
+    pace: Pace,
+}
+
+#[derive(Debug, clap::Args)]
+struct Pace {
+    /// Wait this long for the resources of one stage to become healthy, finish or stop
+    #[arg(long, value_parser = duration, default_value = "10m", value_name = "DURATION")]
+    timeout: Duration,
+    /// Do not ask on a terminal before deleting or replacing resources
+    #[arg(long, short)]
+    yes: bool,
+}
+
+/// Runs the command.
+pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+    use futures_util::FutureExt as _;
+    let command = match &args.command {
+        Command::Plan { template, offline } => {
+            template::plan(ctx, template, *offline).boxed_local()
+        }
+        Command::Apply {
+            template,
+            no_rollback,
+            pace,
+        } => change::apply(ctx, template, !no_rollback, pace).boxed_local(),
+        Command::List { team, watch } => view::list(ctx, team.as_deref(), *watch).boxed_local(),
+        Command::Show { stack } => view::show(ctx, stack).boxed_local(),
+        Command::Rollback { stored, to } => {
+            change::restore(ctx, stored, change::Target::Revision(*to)).boxed_local()
+        }
+        Command::Rm { stored } => {
+            change::restore(ctx, stored, change::Target::Nothing).boxed_local()
+        }
+    };
+    command.await.map(|()| ExitCode::SUCCESS)
+}

@@ -1,0 +1,87 @@
+//! Who the caller is, and which stack a name means for them.
+
+use std::collections::BTreeSet;
+
+use allotment_proto::allot::WhoAmIRequest;
+use allotment_proto::allot::access_client::AccessClient;
+use allotment_security::{Caller, Kind, Object, Right};
+use allotment_stacks::StackName;
+
+use crate::context::Context;
+use crate::exit::Failure;
+
+pub(super) struct Identity {
+    /// With the permissions that the masters report. The servers enforce them.
+    pub(super) caller: Caller,
+    /// The cluster has users and teams.
+    pub(super) is_secured: bool,
+}
+
+impl Identity {
+    pub(super) async fn find(ctx: &Context) -> anyhow::Result<Self> {
+        let answer = AccessClient::new(ctx.leader().await?)
+            .who_am_i(WhoAmIRequest {})
+            .await;
+        let view = answer.map_err(|status| ctx.refused(&status))?.into_inner();
+        let grants = view
+            .rights
+            .iter()
+            .filter_map(|right| right.parse().ok())
+            .collect();
+        let caller = match &view.name {
+            _ if view.unlimited() => Caller::anybody(),
+            Some(name) if view.kind() == Kind::Program.as_str() => {
+                Caller::new(Kind::Program, name, grants)
+            }
+            Some(name) => Caller::new(Kind::User, name, grants),
+            None => Caller::anonymous(grants),
+        };
+        Ok(Self {
+            is_secured: !view.unlimited() || view.name.is_some(),
+            caller,
+        })
+    }
+
+    pub(super) fn is_administrator(&self) -> bool {
+        self.caller.can(Right::Administer, Object::Cluster)
+    }
+
+    /// The top-level paths that the caller was granted `run` for, apart from the queue's.
+    pub(super) fn teams(&self) -> BTreeSet<String> {
+        let paths = self
+            .caller
+            .grants()
+            .iter()
+            .filter_map(|grant| Some(grant.to_string().split_once(":/")?.1.to_owned()));
+        let may_run = |team: &String| {
+            self.caller
+                .can(Right::Run, Object::App(&format!("/{team}")))
+        };
+        paths
+            .filter(|path| !path.contains('/') && !["batch", "pools"].contains(&path.as_str()))
+            .filter(may_run)
+            .collect()
+    }
+
+    /// A member of one team need not name it.
+    pub(super) fn qualify(&self, name: &StackName) -> anyhow::Result<StackName> {
+        if let Some(team) = name.team() {
+            self.caller
+                .may(Right::Run, Object::App(&format!("/{team}")))?;
+            return Ok(name.clone());
+        }
+        let teams: Vec<String> = self.teams().into_iter().collect();
+        let fix = match &teams[..] {
+            _ if self.is_administrator() => return Ok(name.clone()),
+            [team] => return Ok(format!("{team}/{name}").parse().map_err(Failure::Usage)?),
+            [] if self.caller.can(Right::Run, Object::Cluster) => format!("name it TEAM/{name}"),
+            [] if self.caller.name().is_none() => "log in with `allot login TOKEN`".to_owned(),
+            [] => "ask one to add you to a team with `allot team add`".to_owned(),
+            _ => format!("name it TEAM/{name}, with one of {}", teams.join(", ")),
+        };
+        Err(Failure::Usage(format!(
+            "the stack {name} has no team, so it needs an administrator; {fix}"
+        ))
+        .into())
+    }
+}

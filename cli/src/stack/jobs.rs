@@ -1,0 +1,294 @@
+//! A stack's jobs in the batch queue. Their clusters have the resource's name as batch name.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use allotment_batch::client::Batch;
+use allotment_batch::submit::{self, Machine};
+use allotment_proto::allot::{
+    ClusterSubmission, FileTransfer, JobActionRequest, JobClusterView, JobContainer, JobSelection,
+    JobSpec, JobVariable, JobVariables, ListClustersRequest, ListJobsRequest, ProcRun,
+    ReserveClustersRequest, StringList, SubmitJobsRequest, WaitJobsRequest,
+};
+use allotment_stacks::engine::{Health, Observed, Record};
+use allotment_stacks::placeholder::Values;
+use allotment_stacks::{Job, Kind, Resource, Stack};
+use anyhow::{anyhow, ensure};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::resources::{Found, Wanted};
+use super::session::Session;
+use crate::exit::Failure;
+use crate::job::connect;
+use crate::output;
+
+fn selection(clusters: Vec<u32>) -> JobSelection {
+    JobSelection {
+        clusters,
+        ..JobSelection::default()
+    }
+}
+
+/// The clusters of a job, numbered from `first`, and its submit file's warnings.
+fn clusters(
+    name: &str,
+    spec: &Value,
+    directory: &Path,
+    first: u32,
+) -> anyhow::Result<(Vec<ClusterSubmission>, Vec<String>)> {
+    let (job, owner) = (Job::deserialize(spec)?, crate::roles::user());
+    if let Some(text) = &job.submit {
+        let machine = Machine::new(directory.to_owned(), jiff::Timestamp::now());
+        let read = submit::expand(text, name, &owner, first, &machine)
+            .map_err(|error| anyhow!("its submit file, {error}"))?;
+        return Ok((read.clusters, read.warnings));
+    }
+    let mut words = job.command.into_iter();
+    let variables = job
+        .env
+        .into_iter()
+        .map(|(name, value)| JobVariable { name, value });
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the reader has checked the range"
+    )]
+    let cpus_milli = job.cpus.map(|cpus| (cpus * 1000.0).round() as u64);
+    let template = JobSpec {
+        executable: words.next(),
+        arguments: Some(StringList {
+            items: words.collect(),
+        }),
+        environment: Some(JobVariables {
+            items: variables.collect(),
+        }),
+        // It runs in its sandbox and returns no files, so it needs none of the submitter's paths.
+        initial_dir: Some("/".to_owned()),
+        file_transfer: Some(FileTransfer::Yes.into()),
+        transfer_executable: Some(false),
+        transfer_input: Some(StringList { items: job.uris }),
+        transfer_output: Some(StringList::default()),
+        container: job.image.map(|image| JobContainer {
+            image,
+            always_pull: Some(job.force_pull),
+            ..JobContainer::default()
+        }),
+        cpus_milli,
+        memory_mib: job.mem.map(u64::from),
+        gpus: job.gpus,
+        max_retries: job.retries,
+        ..JobSpec::default()
+    };
+    let procs = vec![ProcRun {
+        count: job.count.unwrap_or(1),
+        changes: None,
+    }];
+    Ok((
+        vec![ClusterSubmission {
+            cluster: Some(first),
+            owner,
+            template,
+            procs,
+            ..ClusterSubmission::default()
+        }],
+        Vec::new(),
+    ))
+}
+
+/// Reads all submit files. `plan` does not, because a submit file can run commands.
+pub(super) fn check(stack: &Stack, directory: &Path, values: &Values) -> Result<(), Failure> {
+    for Resource { name, spec, .. } in stack.resources.iter().filter(|it| it.kind == Kind::Job) {
+        let read = clusters(name, &values.show_all(spec), directory, 1);
+        let (_, warnings) = read.map_err(|error| {
+            Failure::Usage(format!(
+                "nothing was changed, because job {name} is invalid: {error:#}"
+            ))
+        })?;
+        warnings
+            .iter()
+            .for_each(|warning| output::note(&format!("job {name}: {warning}")));
+    }
+    Ok(())
+}
+
+async fn queued(batch: &mut Batch) -> anyhow::Result<BTreeMap<u32, JobClusterView>> {
+    let listed = batch.client.list_clusters(ListClustersRequest {}).await;
+    let listed = listed
+        .map_err(|status| batch.refused(&status))?
+        .into_inner();
+    Ok(listed
+        .clusters
+        .into_iter()
+        .map(|it| (it.cluster, it))
+        .collect())
+}
+
+/// `None` if the cluster was never submitted.
+async fn health(
+    batch: &mut Batch,
+    id: u32,
+    queued: Option<&JobClusterView>,
+) -> anyhow::Result<Option<Health>> {
+    let failed = |n, total| {
+        Health::Failed(format!(
+            "{n} of {total} jobs have failed; see `allot job history {id}` and `allot job logs {id}.0`"
+        ))
+    };
+    let Some(cluster) = queued else {
+        let events = match batch
+            .client
+            .wait_jobs(WaitJobsRequest {
+                selection: selection(vec![id]),
+            })
+            .await
+        {
+            Err(status) if status.code() == tonic::Code::NotFound => return Ok(None),
+            other => other.map_err(|status| batch.refused(&status))?,
+        };
+        let first = events
+            .into_inner()
+            .message()
+            .await
+            .map_err(|status| batch.refused(&status))?
+            .unwrap_or_default();
+        return Ok(Some(match first.failed_before() {
+            0 if first.ended_before == first.total => Health::Ready,
+            0 => Health::Waiting("it is being submitted".to_owned()),
+            n => failed(n, first.total()),
+        }));
+    };
+    if cluster.held > 0 {
+        let request = ListJobsRequest {
+            selection: Some(selection(vec![id])),
+            states: vec!["held".to_owned()],
+            limit: Some(1),
+            ..ListJobsRequest::default()
+        };
+        let held = batch
+            .client
+            .list_jobs(request)
+            .await
+            .map_err(|status| batch.refused(&status))?
+            .into_inner()
+            .jobs;
+        if let Some(job) = held.first() {
+            return Ok(Some(Health::Failed(format!(
+                "job {id}.{} is held: {}",
+                job.proc,
+                job.reason()
+            ))));
+        }
+    }
+    Ok(Some(match cluster.failed {
+        0 => Health::Waiting(format!(
+            "{} of {} jobs have finished and {} run; see `allot job list {id}`",
+            cluster.completed, cluster.total, cluster.running
+        )),
+        n => failed(n, cluster.total),
+    }))
+}
+
+impl Session<'_> {
+    pub(super) async fn jobs(&self, wanted: &Wanted<'_>) -> anyhow::Result<Found> {
+        let mut batch = connect(self.ctx).await?;
+        let (queued, mut found) = (queued(&mut batch).await?, Vec::new());
+        for (name, record) in wanted {
+            let mut all = Vec::new();
+            for id in record
+                .clusters
+                .iter()
+                .filter(|id| queued.get(id).is_none_or(|it| it.batch_name == *name))
+            {
+                all.extend(health(&mut batch, *id, queued.get(id)).await?);
+            }
+            let worst = all
+                .into_iter()
+                .max_by_key(|it| (matches!(it, Health::Failed(_)), *it != Health::Ready));
+            found.extend(worst.map(|health| {
+                (
+                    (*name).to_owned(),
+                    Observed {
+                        health,
+                        ..Observed::default()
+                    },
+                )
+            }));
+        }
+        Ok(found)
+    }
+
+    pub(super) async fn reserve_clusters(
+        &self,
+        job: &Resource,
+        spec: &Value,
+    ) -> anyhow::Result<Vec<u32>> {
+        let count = u32::try_from(clusters(&job.name, spec, &self.files.directory, 1)?.0.len())?;
+        let mut batch = connect(self.ctx).await?;
+        let reserved = batch
+            .client
+            .reserve_clusters(ReserveClustersRequest { count })
+            .await;
+        let first = reserved
+            .map_err(|status| batch.refused(&status))?
+            .into_inner()
+            .first;
+        Ok((first..).take(count as usize).collect())
+    }
+
+    pub(super) async fn submit(&self, record: &Record, spec: &Value) -> anyhow::Result<()> {
+        let (name, first) = (
+            &record.resource.name,
+            record.clusters.first().copied().unwrap_or(0),
+        );
+        let (mut clusters, _) = clusters(name, spec, &self.files.directory, first)?;
+        ensure!(
+            clusters.len() == record.clusters.len(),
+            "its submit file gives other clusters each time it is read"
+        );
+        for cluster in &mut clusters {
+            cluster.batch_name.clone_from(name);
+            let account = self
+                .name
+                .team()
+                .map(|team| format!("{team}.{}", cluster.owner.replace('.', "_")));
+            cluster.template.accounting_group =
+                cluster.template.accounting_group.take().or(account);
+        }
+        let mut batch = connect(self.ctx).await?;
+        match batch
+            .client
+            .submit_jobs(SubmitJobsRequest { clusters })
+            .await
+        {
+            Err(status) if status.code() != tonic::Code::AlreadyExists => {
+                Err(batch.refused(&status))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Only clusters with the job's name, whatever ids the record has.
+    pub(super) async fn remove_jobs(&self, record: &Record) -> anyhow::Result<()> {
+        let mut batch = connect(self.ctx).await?;
+        let queued = queued(&mut batch).await?;
+        let is_own = |id: &u32| {
+            queued
+                .get(id)
+                .is_some_and(|it| it.batch_name == record.resource.name)
+        };
+        let own: Vec<u32> = record.clusters.iter().copied().filter(is_own).collect();
+        if own.is_empty() {
+            return Ok(());
+        }
+        let reason = Some(format!("by stack {}", self.name));
+        let removed = batch
+            .client
+            .remove_jobs(JobActionRequest {
+                selection: selection(own),
+                reason,
+                ..JobActionRequest::default()
+            })
+            .await;
+        removed.map(drop).map_err(|status| batch.refused(&status))
+    }
+}

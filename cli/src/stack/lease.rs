@@ -1,0 +1,162 @@
+//! The key that lets one process change a stack, and that fences its commits.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use allotment_framework_sdk::{Entry, Expected, Store, StoreError, StoreOp};
+use allotment_stacks::StackName;
+use allotment_stacks::engine::{Fault, Op, lease_key};
+use anyhow::bail;
+use tokio::sync::Mutex;
+
+use crate::{clock, output};
+
+/// How long a killed command blocks the next.
+const LEASE: Duration = Duration::from_secs(6);
+/// Also how long a second command needs to see that the first one lives.
+const RENEWAL: Duration = Duration::from_millis(1500);
+/// How long the masters may be away. A new leader starts every lease again.
+const PATIENCE: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) struct Lease {
+    store: Store,
+    key: String,
+    /// Names this process, for people and for itself.
+    holder: String,
+    /// Commits take turns, because each changes it.
+    version: Mutex<u64>,
+    renewed: Cell<Instant>,
+}
+
+/// The lease of a stack, if somebody holds it.
+pub(super) async fn holder(store: &Store, key: &str) -> Result<Option<Entry>, StoreError> {
+    Ok(store
+        .list(key)
+        .await?
+        .into_iter()
+        .find(|entry| entry.key == key))
+}
+
+impl Lease {
+    /// Fails if another command renews the lease, and waits if it only has to expire.
+    pub(super) async fn acquire(store: Store, name: &StackName, who: &str) -> anyhow::Result<Self> {
+        let host = nix::unistd::gethostname().unwrap_or_default();
+        let since = jiff::Timestamp::now().strftime("%FT%T%.3fZ");
+        let own = format!(
+            "{who} on {} (process {}, since {since})",
+            host.to_string_lossy(),
+            std::process::id()
+        );
+        let (key, begun, mut seen) = (lease_key(name), clock::now(), None);
+        loop {
+            let (claim, renewed) = (
+                StoreOp::put(&key, own.clone()).leased(LEASE),
+                clock::now().into(),
+            );
+            match store.commit(&[claim.expecting(Expected::Absent)]).await {
+                Ok(version) => {
+                    return Ok(Self {
+                        store,
+                        key,
+                        holder: own,
+                        version: version.into(),
+                        renewed,
+                    });
+                }
+                Err(StoreError::Conflict { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+            while let Some(entry) = holder(&store, &key).await? {
+                let other = String::from_utf8_lossy(&entry.value);
+                match seen.replace(entry.version) {
+                    None => output::note(&format!(
+                        "stack {name} is locked by {other:.300}; checking whether that command still runs"
+                    )),
+                    Some(version) if version == entry.version && begun.elapsed() < 2 * LEASE => {}
+                    Some(_) => bail!(
+                        "stack {name} is being changed by {other:.300}; nothing was changed here, so run the command again when that one has ended"
+                    ),
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+
+    /// Stores `ops` and renews the lease, unless it was lost.
+    pub(super) async fn commit(&self, ops: Vec<Op>) -> Result<(), Fault> {
+        let mut version = self.version.lock().await;
+        let op = |(key, value): Op| match value {
+            Some(value) => StoreOp::put(key, value),
+            None => StoreOp::delete(key),
+        };
+        let (mut ops, begun): (Vec<_>, _) = (ops.into_iter().map(op).collect(), clock::now());
+        let lost = |why: &dyn std::fmt::Display| {
+            Fault::Aborted(format!("{why}; run the command again to resume"))
+        };
+        loop {
+            let sent = clock::now();
+            ops.push(
+                StoreOp::put(&self.key, self.holder.clone())
+                    .leased(LEASE)
+                    .expecting(Expected::Version(*version)),
+            );
+            match self.store.commit(&ops).await {
+                Ok(new) => {
+                    *version = new;
+                    self.renewed.set(sent);
+                    return Ok(());
+                }
+                // An earlier try may have got through. Writing the same values again is harmless.
+                Err(StoreError::Conflict { .. }) => match holder(&self.store, &self.key).await {
+                    Ok(Some(entry)) if entry.value == self.holder => *version = entry.version,
+                    Ok(_) => {
+                        return Err(lost(
+                            &"this command has lost the stack's lock, because it was suspended or cut off",
+                        ));
+                    }
+                    Err(error) => return Err(lost(&error)),
+                },
+                Err(error) if error.is_temporary() && begun.elapsed() < PATIENCE => {
+                    tokio::time::sleep(PAUSE).await
+                }
+                Err(error) => return Err(lost(&error)),
+            }
+            ops.pop();
+        }
+    }
+
+    /// Makes sure that the lease outlasts a request that is about to be sent.
+    pub(super) async fn check(&self) -> Result<(), Fault> {
+        match self.renewed.get().elapsed() < LEASE / 2 {
+            true => Ok(()),
+            false => self.commit(Vec::new()).await,
+        }
+    }
+
+    /// Renews the lease until that fails.
+    pub(super) async fn keep(&self) -> Fault {
+        loop {
+            tokio::time::sleep(RENEWAL).await;
+            if let Err(fault) = self.commit(Vec::new()).await {
+                return fault;
+            }
+        }
+    }
+
+    /// If this fails, the lease expires.
+    pub(super) async fn release(&self) {
+        let release = async {
+            // A renewal may have been cancelled after it was sent, so the version is read.
+            let entry = holder(&self.store, &self.key)
+                .await
+                .ok()?
+                .filter(|entry| entry.value == self.holder)?;
+            self.store
+                .commit(&[StoreOp::delete(&self.key).expecting(Expected::Version(entry.version))])
+                .await
+                .ok()
+        };
+        let _expires = tokio::time::timeout(RENEWAL, release).await;
+    }
+}

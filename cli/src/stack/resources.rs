@@ -1,0 +1,469 @@
+//! Lists, writes and deletes each kind of resource through its own API.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_functions::archive;
+use allotment_functions::definition::FunctionView;
+use allotment_functions::s3::Bucket;
+use allotment_pools::core::view::PoolView;
+use allotment_proto::allot::change_access_request::Change;
+use allotment_proto::allot::{
+    MakeToken, ScalarView, SetQuotaRequest, SetWeightRequest, TeamMembers,
+};
+use allotment_stacks::engine::{Health, Observed, Record, Write};
+use allotment_stacks::template::code;
+use allotment_stacks::{Kind, Quota, Team, placeholder};
+use anyhow::{anyhow, ensure};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use hyper::Method;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::session::Session;
+use crate::access::{self, team};
+use crate::http::{self, Reply};
+use crate::rpc::Peer;
+use crate::{discover, output};
+
+/// S3 has no listing that every server allows, so buckets are asked for, several at a time.
+const BUCKETS_AT_ONCE: usize = 16;
+
+pub(super) type Wanted<'a> = BTreeMap<&'a str, &'a Record>;
+pub(super) type Found = Vec<(String, Observed)>;
+
+fn body(value: &Value) -> Option<Bytes> {
+    Some(value.to_string().into())
+}
+
+impl Session<'_> {
+    async fn url(&mut self, kind: Kind) -> anyhow::Result<String> {
+        let url = match (self.urls.get(&kind), kind) {
+            (Some(url), _) => return Ok(url.clone()),
+            (None, Kind::App) => self.ctx.services_url().await?,
+            (None, Kind::Function) => crate::function::api::Api::find(self.ctx).await?.url,
+            (None, _) => {
+                discover::framework(self.ctx, Peer::Pools, "pools", allotment_pools::PORT).await?
+            }
+        };
+        self.urls.insert(kind, url.clone());
+        Ok(url)
+    }
+
+    /// A request to the framework of apps, functions or pools.
+    async fn ask(
+        &mut self,
+        kind: Kind,
+        method: Method,
+        target: &str,
+        body: Option<Bytes>,
+    ) -> anyhow::Result<Reply> {
+        let peer = match kind {
+            Kind::App => Peer::Services,
+            Kind::Function => Peer::Functions,
+            _ => Peer::Pools,
+        };
+        http::request(peer, method, &(self.url(kind).await? + target), body)
+            .await?
+            .ok()
+    }
+
+    async fn get<T: serde::de::DeserializeOwned>(
+        &mut self,
+        kind: Kind,
+        target: &str,
+    ) -> anyhow::Result<T> {
+        self.ask(kind, Method::GET, target, None).await?.json()
+    }
+
+    /// Those of `wanted` that exist.
+    pub(super) async fn find(
+        &mut self,
+        kind: Kind,
+        wanted: &Wanted<'_>,
+        runtimes: &mut BTreeSet<String>,
+    ) -> anyhow::Result<Found> {
+        let mut found: Found = match kind {
+            Kind::App => self.apps(wanted).await?,
+            Kind::Job => self.jobs(wanted).await?,
+            Kind::Function => {
+                *runtimes = self.get(kind, "/v1/function-runtimes").await?;
+                let all: Vec<FunctionView> = self.get(kind, "/v1/functions").await?;
+                all.iter()
+                    .map(|it| (it.name.clone(), Observed::function(it)))
+                    .collect()
+            }
+            Kind::Pool => {
+                let all: Vec<PoolView> = self.get(kind, "/v1/pools").await?;
+                all.iter()
+                    .map(|it| (it.name.clone(), Observed::pool(it)))
+                    .collect()
+            }
+            Kind::Team => {
+                let teams = team::teams_of(&access::list(self.ctx).await?).into_iter();
+                teams
+                    .map(|it| {
+                        (
+                            it.name,
+                            Observed::ready(json!(Team {
+                                members: Some(it.members.into_iter().collect())
+                            })),
+                        )
+                    })
+                    .collect()
+            }
+            Kind::Quota => {
+                let amounts =
+                    |all: Vec<ScalarView>| all.into_iter().map(|it| (it.name, it.value)).collect();
+                let roles = crate::role::roles(self.ctx).await?.into_iter();
+                let quotas = roles.map(|it| {
+                    (
+                        it.name,
+                        Quota {
+                            limit: amounts(it.limits),
+                            guarantee: amounts(it.guarantees),
+                            weight: it.weight,
+                        },
+                    )
+                });
+                quotas
+                    .filter(|(_, quota)| *quota != Quota::default())
+                    .map(|(name, quota)| (name, Observed::ready(json!(quota))))
+                    .collect()
+            }
+            Kind::Bucket if self.files.s3.is_none() => Vec::new(),
+            Kind::Bucket => {
+                let exists = async |(name, record): (&&str, &&Record)| {
+                    let exists = self
+                        .bucket(name)?
+                        .exists()
+                        .await
+                        .map_err(|why| anyhow!(why))?;
+                    anyhow::Ok(exists.then(|| {
+                        (
+                            (*name).to_owned(),
+                            Observed::ready(record.resource.spec.clone()),
+                        )
+                    }))
+                };
+                let all = futures_util::stream::iter(wanted)
+                    .map(exists)
+                    .buffered(BUCKETS_AT_ONCE);
+                all.try_collect::<Vec<_>>()
+                    .await?
+                    .into_iter()
+                    .flatten()
+                    .collect()
+            }
+        };
+        found.retain(|(name, _)| wanted.contains_key(name.as_str()));
+        Ok(found)
+    }
+
+    async fn apps(&mut self, wanted: &Wanted<'_>) -> anyhow::Result<Found> {
+        let group = format!("/{}/", self.name);
+        let filter = if wanted.keys().all(|id| id.starts_with(&group)) {
+            &group
+        } else {
+            "/"
+        };
+        let target = format!(
+            "/v2/apps?id={filter}&embed=apps.counts&embed=apps.deployments&embed=apps.lastTaskFailure"
+        );
+        let all: Value = self.get(Kind::App, &target).await?;
+        let is_wanted = |id: &&str| wanted.contains_key(id);
+        let apps = all["apps"].as_array().into_iter().flatten();
+        let mut found: BTreeMap<_, _> = apps
+            .filter_map(|app| {
+                Some((
+                    app["id"].as_str().filter(is_wanted)?.to_owned(),
+                    Observed::app(app),
+                ))
+            })
+            .collect();
+        // A deleted app is unlisted at once, while a deployment still stops its tasks.
+        if found.len() < wanted.len() {
+            let deployments: Vec<Value> = self.get(Kind::App, "/v2/deployments").await?;
+            let affected = deployments
+                .iter()
+                .filter_map(|it| it["affectedApps"].as_array())
+                .flatten();
+            for id in affected.filter_map(Value::as_str).filter(is_wanted) {
+                let health = Health::Waiting("its tasks are stopping".to_owned());
+                found.entry(id.to_owned()).or_insert_with(|| Observed {
+                    health,
+                    is_leaving: true,
+                    ..Observed::default()
+                });
+            }
+        }
+        Ok(found.into_iter().collect())
+    }
+
+    fn bucket(&self, name: &str) -> anyhow::Result<Bucket> {
+        let s3 = self
+            .files
+            .s3
+            .as_ref()
+            .ok_or_else(|| anyhow!("a bucket needs an S3 server; pass --s3 URL"))?;
+        let environment = [
+            ("AWS_ENDPOINT_URL_S3", &s3.url),
+            ("AWS_ACCESS_KEY_ID", &s3.key_id),
+            ("AWS_SECRET_ACCESS_KEY", &s3.secret),
+        ];
+        Bucket::new(
+            name,
+            &environment
+                .map(|(name, value)| (name.to_owned(), value.clone()))
+                .into(),
+        )
+        .map_err(|why| anyhow!(why))
+    }
+
+    pub(super) async fn put(
+        &mut self,
+        how: Write,
+        record: &Record,
+        spec: &Value,
+    ) -> anyhow::Result<()> {
+        let (kind, name, is_new) = (
+            record.resource.kind,
+            &record.resource.name,
+            how == Write::Create,
+        );
+        let (method, target, spec) = match kind {
+            Kind::Team => return self.put_team(name, Team::deserialize(spec)?).await,
+            Kind::Quota => return self.put_quota(name, Quota::deserialize(spec)?).await,
+            Kind::Job => return self.submit(record, spec).await,
+            Kind::Bucket => {
+                return self
+                    .bucket(name)?
+                    .create()
+                    .await
+                    .map_err(|why| anyhow!(why));
+            }
+            Kind::Pool => (
+                Method::PUT,
+                format!("/v1/pools/{name}?replace={}", !is_new),
+                spec,
+            ),
+            Kind::Function => {
+                self.upload(spec).await?;
+                (
+                    Method::PUT,
+                    format!(
+                        "/v1/functions/{name}{}",
+                        if is_new { "?create=true" } else { "" }
+                    ),
+                    spec,
+                )
+            }
+            // With force, because the deployment to replace is often one that is stuck.
+            Kind::App => match how {
+                Write::Create => (Method::POST, "/v2/apps?force=true".to_owned(), spec),
+                Write::Update => (
+                    Method::PUT,
+                    format!("/v2/apps{name}?force=true&partialUpdate=false"),
+                    spec,
+                ),
+                Write::Suspend => (
+                    Method::PATCH,
+                    format!("/v2/apps{name}?force=true"),
+                    &json!({"instances": 0}),
+                ),
+            },
+        };
+        self.ask(kind, method, &target, body(spec)).await.map(drop)
+    }
+
+    /// Uploads a function's code. That of an earlier revision is still on the server.
+    async fn upload(&mut self, function: &Value) -> anyhow::Result<()> {
+        let hash = function["code"]["zip"].as_str().unwrap_or_default();
+        let key = (
+            function["role"].as_str().map(str::to_owned),
+            hash.to_owned(),
+        );
+        let Some(parts) = self
+            .files
+            .code
+            .get(hash)
+            .filter(|_| !self.uploaded.contains(&key))
+            .cloned()
+        else {
+            return Ok(());
+        };
+        let zip = tokio::task::spawn_blocking(move || code::pack(&parts))
+            .await?
+            .map_err(|why| anyhow!(why))?;
+        ensure!(
+            archive::hash(&zip) == hash,
+            "its code has changed since the plan was made; apply again"
+        );
+        let query = key
+            .0
+            .as_ref()
+            .map(|role| format!("?role={role}"))
+            .unwrap_or_default();
+        self.ask(
+            Kind::Function,
+            Method::POST,
+            &format!("/v1/function-code{query}"),
+            Some(zip.into()),
+        )
+        .await?;
+        self.uploaded.insert(key);
+        Ok(())
+    }
+
+    async fn put_team(&self, name: &str, wanted: Team) -> anyhow::Result<()> {
+        let (ctx, access) = (self.ctx, access::list(self.ctx).await?);
+        let of_team = |members: Vec<String>| TeamMembers {
+            team: name.to_owned(),
+            members,
+        };
+        access::change(ctx, Change::AddTeam(of_team(Vec::new()))).await?;
+        if let Some(members) = wanted.members {
+            let known: BTreeSet<&String> = access.principals.iter().map(|it| &it.name).collect();
+            for user in members
+                .iter()
+                .filter(|it| !it.starts_with("group:") && !known.contains(it))
+            {
+                // The token is not printed, because the output of an apply ends up in logs.
+                let make = MakeToken {
+                    kind: "user".to_owned(),
+                    name: Some(user.clone()),
+                    seconds: Some(1),
+                    ..MakeToken::default()
+                };
+                access::change(ctx, Change::MakeToken(make)).await?;
+                output::note(&format!(
+                    "user {user} is new; `allot token add user {user}` prints a login token"
+                ));
+            }
+            let present = team::teams_of(&access)
+                .into_iter()
+                .filter(|it| it.name == name)
+                .flat_map(|it| it.members);
+            let surplus: Vec<String> = present.filter(|it| !members.contains(it)).collect();
+            access::change(ctx, Change::AddTeam(of_team(members.into_iter().collect()))).await?;
+            if !surplus.is_empty() {
+                access::change(ctx, Change::RemoveTeam(of_team(surplus))).await?;
+            }
+        }
+        if let Err(error) = team::create_group(ctx, name).await {
+            output::note(&format!(
+                "the app group /{name} was not created: {error:#}. Members' apps there still run in the team's role"
+            ));
+        }
+        Ok(())
+    }
+
+    async fn put_quota(&self, role: &str, quota: Quota) -> anyhow::Result<()> {
+        let (mut operator, refused) = (self.ctx.operator().await?, |status| {
+            self.ctx.refused(&status)
+        });
+        let amounts = |all: BTreeMap<String, f64>| {
+            all.into_iter()
+                .map(|(name, value)| ScalarView {
+                    name,
+                    value,
+                    lot: None,
+                })
+                .collect()
+        };
+        // With force, because a rollback must be able to return to a lower limit.
+        let request = SetQuotaRequest {
+            role: role.to_owned(),
+            limits: amounts(quota.limit),
+            guarantees: amounts(quota.guarantee),
+            force: Some(true),
+        };
+        let set = operator
+            .set_quota(request)
+            .await
+            .map_err(refused)?
+            .into_inner();
+        set.warnings
+            .iter()
+            .for_each(|warning| output::note(warning));
+        if set.role.weight != quota.weight {
+            operator
+                .set_weight(SetWeightRequest {
+                    role: role.to_owned(),
+                    weight: quota.weight,
+                })
+                .await
+                .map_err(refused)?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn delete(&mut self, record: &Record) -> anyhow::Result<()> {
+        let (kind, name) = (record.resource.kind, &record.resource.name);
+        let target = match kind {
+            Kind::Team => {
+                let team = TeamMembers {
+                    team: name.clone(),
+                    members: Vec::new(),
+                };
+                return access::change(self.ctx, Change::RemoveTeam(team))
+                    .await
+                    .map(drop);
+            }
+            Kind::Quota => return self.put_quota(name, Quota::default()).await,
+            Kind::Job => return self.remove_jobs(record).await,
+            Kind::Bucket => return Ok(()),
+            Kind::Pool => format!("/v1/pools/{name}?mode=graceful"),
+            Kind::App => format!("/v2/apps{name}?force=true"),
+            Kind::Function => format!("/v1/functions/{name}"),
+        };
+        self.ask(kind, Method::DELETE, &target, None)
+            .await
+            .map(drop)
+    }
+
+    /// The value of a fact.
+    pub(super) async fn look_up(&mut self, key: &str) -> anyhow::Result<Option<String>> {
+        Ok(match key {
+            placeholder::FUNCTIONS => {
+                let is_secured = super::identity::Identity::find(self.ctx).await?.is_secured;
+                let url = self.url(Kind::Function).await?;
+                Some(if is_secured {
+                    url.replacen("http:", "https:", 1)
+                } else {
+                    url
+                })
+            }
+            placeholder::MASTER => {
+                let url = self
+                    .ctx
+                    .masters
+                    .iter()
+                    .min()
+                    .and_then(|url| url.parse::<hyper::Uri>().ok());
+                url.and_then(|url| url.host().map(str::to_owned))
+            }
+            _ => {
+                let pool = key
+                    .strip_prefix(placeholder::POOL)
+                    .map(|name| format!("allot.pool:{name}"));
+                let agents = crate::node::agents(self.ctx)
+                    .await?
+                    .into_iter()
+                    .filter(|it| it.state == "registered");
+                let agents = agents.filter(|it| {
+                    pool.as_ref()
+                        .is_none_or(|pool| it.attributes.contains(pool))
+                });
+                // An agent that no pool will stop is the better address.
+                let order = |it: allotment_proto::allot::AgentView| {
+                    (
+                        it.attributes.iter().any(|it| it.starts_with("allot.pool:")),
+                        it.hostname,
+                    )
+                };
+                agents.map(order).min().map(|(_, host)| host)
+            }
+        })
+    }
+}

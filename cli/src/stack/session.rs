@@ -1,0 +1,239 @@
+//! The engine's [`Cluster`]: the masters' store, the frameworks, the clock and the terminal.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use allotment_framework_sdk::Store;
+use allotment_stacks::engine::{
+    Cluster, Fault, Live, NAMESPACE, Op, Options, Record, Run, State, Write,
+};
+use allotment_stacks::placeholder::Values;
+use allotment_stacks::{Kind, Resource, StackName};
+use serde_json::Value;
+
+use super::lease::Lease;
+use super::template::Files;
+use crate::context::Context;
+use crate::exit::Failure;
+use crate::output::{self, Format};
+use crate::run::Progress;
+use crate::{clock, why};
+
+/// How long a request is repeated while its framework fails over.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A shorter wait is not worth a line.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+
+pub(super) struct Session<'a> {
+    pub(super) ctx: &'a Context,
+    pub(super) name: StackName,
+    pub(super) files: Files,
+    pub(super) progress: Progress,
+    /// Where each kind's framework was last found.
+    pub(super) urls: BTreeMap<Kind, String>,
+    /// The roles and hashes of the code that this command has uploaded.
+    pub(super) uploaded: BTreeSet<(Option<String>, String)>,
+    store: Store,
+    /// `None` for a command that only reads.
+    lease: Option<&'a Lease>,
+    /// When something was last written, and when the engine last looked.
+    changed: Instant,
+    looked: Instant,
+}
+
+pub(super) fn store(ctx: &Context) -> anyhow::Result<Store> {
+    Ok(Store::new(&ctx.masters, NAMESPACE)?)
+}
+
+fn failed(error: &anyhow::Error) -> Fault {
+    Fault::Failed(format!("{error:#}"))
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(
+        ctx: &'a Context,
+        name: &StackName,
+        files: Files,
+        lease: Option<&'a Lease>,
+    ) -> anyhow::Result<Self> {
+        Ok(Self {
+            ctx,
+            name: name.clone(),
+            files,
+            progress: Progress::default(),
+            urls: BTreeMap::new(),
+            uploaded: BTreeSet::new(),
+            store: store(ctx)?,
+            lease,
+            changed: clock::now(),
+            looked: clock::now(),
+        })
+    }
+
+    /// Reads the stack's state.
+    pub(super) async fn run(
+        &mut self,
+        values: Values,
+        options: Options,
+    ) -> anyhow::Result<Run<'_, Self>> {
+        let name = self.name.clone();
+        let state = State::load(self, name).await?;
+        let now = jiff::Timestamp::now().as_duration().as_secs_f64();
+        Ok(Run {
+            cluster: self,
+            state,
+            values,
+            options,
+            timeout: Duration::ZERO,
+            rolls_back: false,
+            now,
+        })
+    }
+
+    fn lease(&self) -> Result<&'a Lease, Fault> {
+        self.lease
+            .ok_or_else(|| Fault::Aborted("this command does not hold the stack's lock".to_owned()))
+    }
+
+    pub(super) async fn may_write(&self) -> Result<(), Fault> {
+        self.lease()?.check().await
+    }
+
+    /// Sends a request under the lease, and again while its server is unreachable.
+    async fn send(
+        &mut self,
+        kind: Kind,
+        mut request: impl AsyncFnMut(&mut Self, bool) -> anyhow::Result<()>,
+    ) -> Result<(), Fault> {
+        let (begun, mut is_repeated) = (clock::now(), false);
+        loop {
+            self.may_write().await?;
+            let sent = request(self, is_repeated).await;
+            (self.changed, self.looked) = (clock::now(), clock::now());
+            let Err(error) = sent else { return Ok(()) };
+            let is_temporary = matches!(error.downcast_ref(), Some(Failure::Unreachable(_)))
+                || error.to_string().starts_with("HTTP 503");
+            if !is_temporary || begun.elapsed() >= RETRY_TIMEOUT {
+                return Err(failed(&error));
+            }
+            self.urls.remove(&kind);
+            is_repeated = true;
+            tokio::time::sleep(PAUSE_MAX).await;
+        }
+    }
+}
+
+impl Drop for Session<'_> {
+    fn drop(&mut self) {
+        self.progress.end();
+    }
+}
+
+impl Cluster for Session<'_> {
+    async fn list(&mut self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, Fault> {
+        let entries = self
+            .store
+            .list(prefix)
+            .await
+            .map_err(|error| Fault::Aborted(error.to_string()))?;
+        Ok(entries
+            .into_iter()
+            .map(|entry| (entry.key, entry.value.into()))
+            .collect())
+    }
+
+    async fn commit(&mut self, ops: Vec<Op>) -> Result<(), Fault> {
+        self.lease()?.commit(ops).await
+    }
+
+    async fn observe(&mut self, records: &[&Record]) -> Live {
+        let mut kinds: BTreeMap<Kind, BTreeMap<&str, &Record>> = BTreeMap::new();
+        for record in records {
+            kinds
+                .entry(record.resource.kind)
+                .or_default()
+                .insert(&record.resource.name, record);
+        }
+        let mut live = Live::default();
+        for (kind, wanted) in kinds {
+            match self.find(kind, &wanted, &mut live.runtimes).await {
+                Ok(found) => live
+                    .resources
+                    .extend(found.into_iter().map(|(name, it)| ((kind, name), it))),
+                Err(error) => {
+                    self.urls.remove(&kind);
+                    live.unavailable.insert(kind, format!("{error:#}"));
+                }
+            }
+        }
+        live
+    }
+
+    async fn fact(&mut self, key: &str) -> Option<String> {
+        self.look_up(key).await.ok().flatten()
+    }
+
+    async fn reserve(&mut self, job: &Resource, spec: &Value) -> Result<Vec<u32>, Fault> {
+        let mut ids = Vec::new();
+        let request = async |session: &mut Self, _| {
+            ids = session.reserve_clusters(job, spec).await?;
+            Ok(())
+        };
+        self.send(Kind::Job, request).await.map(|()| ids)
+    }
+
+    async fn write(&mut self, how: Write, record: &Record, spec: &Value) -> Result<(), Fault> {
+        // The first try may have created it.
+        let request = async |session: &mut Self, is_repeated| {
+            let how = if is_repeated && how == Write::Create {
+                Write::Update
+            } else {
+                how
+            };
+            session.put(how, record, spec).await
+        };
+        self.send(record.resource.kind, request).await
+    }
+
+    async fn remove(&mut self, record: &Record) -> Result<(), Fault> {
+        let request = async |session: &mut Self, _| match session.delete(record).await {
+            Err(error) if matches!(error.downcast_ref(), Some(Failure::NotFound(_))) => Ok(()),
+            other => other,
+        };
+        self.send(record.resource.kind, request).await
+    }
+
+    async fn explain(&mut self, record: &Record) -> Vec<String> {
+        if record.resource.kind == Kind::App {
+            let answer = why::why_app(self.ctx, &record.resource.name).await;
+            return answer.map(|it| it.lines).unwrap_or_default();
+        }
+        for id in &record.clusters {
+            if let Ok((_, answer)) = why::why_job(self.ctx, (*id, None)).await {
+                return answer.lines;
+            }
+        }
+        Vec::new()
+    }
+
+    async fn pause(&mut self, reason: &str) -> Duration {
+        let waited = self.changed.elapsed();
+        if waited >= QUIET_TIME {
+            self.progress.tell(&format!("waiting for {reason}"));
+        }
+        tokio::time::sleep((waited / 20).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        std::mem::replace(&mut self.looked, clock::now()).elapsed()
+    }
+
+    fn tell(&mut self, text: &str) {
+        self.progress.end();
+        let line = format!("{}\n", output::lines(text));
+        // A closed pipe must not stop an apply halfway.
+        match self.ctx.output {
+            Format::Table => drop(output::text(&line)),
+            _ => output::error_bytes(line.as_bytes()),
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! A template with its inputs, and `allot stack plan`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use allotment_security::Caller;
+use allotment_stacks::StackName;
+use allotment_stacks::engine::{self, Goal, Live, Options, Plan, Source, State};
+use allotment_stacks::placeholder::Values;
+use allotment_stacks::template::{
+    self, Finding, Inputs, S3, Settings, Severity, TEXT_LEN_MAX, code,
+};
+
+use super::identity::Identity;
+use super::session::Session;
+use super::{secrets, view};
+use crate::context::Context;
+use crate::exit::Failure;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// Template: TOSCA, CloudFormation or SAM, in YAML or JSON
+    file: PathBuf,
+    /// Name the stack, as NAME or TEAM/NAME; a member of one team gets that team [default: the
+    /// file's name, or its directory's for a file named template]
+    #[arg(long, short)]
+    name: Option<StackName>,
+    /// Set an input or parameter (repeatable) [default: the template's defaults]
+    #[arg(long, short, value_name = "NAME=VALUE")]
+    input: Vec<String>,
+    /// Read inputs from this YAML or JSON file, which keeps secrets off the command line
+    #[arg(long, value_name = "FILE")]
+    inputs: Option<PathBuf>,
+    /// Take over resources that already exist and are not this stack's
+    #[arg(long)]
+    adopt: bool,
+    /// Destroy the persistent volumes of the apps that are deleted or replaced
+    #[arg(long)]
+    delete_volumes: bool,
+    /// Start the workers of INDIGO's Mesos clusters with this provider of pools
+    #[arg(long, value_name = "NAME", default_value = "local")]
+    pool_provider: String,
+    /// Set an option of that provider (repeatable) [default: none]
+    #[arg(long, value_name = "KEY=VALUE")]
+    pool_option: Vec<String>,
+    /// Create buckets on this S3 server, with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, which
+    /// the functions that use a bucket also get [default: none]
+    #[arg(long, value_name = "URL")]
+    s3: Option<String>,
+}
+
+/// A template that was read for a stack.
+pub(super) struct Loaded {
+    pub(super) goal: Goal,
+    pub(super) values: Values,
+    pub(super) report: Report,
+    pub(super) files: Files,
+}
+
+/// What the reader has to say.
+#[derive(Default)]
+pub(super) struct Report {
+    pub(super) findings: Vec<Finding>,
+    lines: BTreeMap<String, usize>,
+}
+
+/// What applying a template needs of this machine.
+#[derive(Default)]
+pub(super) struct Files {
+    pub(super) directory: PathBuf,
+    pub(super) code: BTreeMap<String, Vec<code::Part>>,
+    pub(super) s3: Option<S3>,
+}
+
+impl Report {
+    /// Adds the plan's blockers, at the lines of their resources.
+    pub(super) fn add(&mut self, plan: &Plan) {
+        self.findings
+            .extend(plan.blockers.iter().map(|(id, why)| Finding {
+                line: self.lines.get(id).copied().unwrap_or(0),
+                subject: id.clone(),
+                severity: Severity::Blocked,
+                text: why.clone(),
+            }));
+        self.findings.sort();
+    }
+
+    /// Fails with all findings that are at least this severe.
+    pub(super) fn check(&self, severity: Severity, what: &str) -> Result<(), Failure> {
+        let found: Vec<_> = self
+            .findings
+            .iter()
+            .filter(|it| it.severity <= severity)
+            .collect();
+        if found.is_empty() {
+            Ok(())
+        } else {
+            Err(listed(what, found))
+        }
+    }
+}
+
+fn listed<'a>(what: &str, findings: impl IntoIterator<Item = &'a Finding>) -> Failure {
+    let lines: String = findings
+        .into_iter()
+        .map(|it| format!("\n  {}", crate::output::readable(&it.to_string())))
+        .collect();
+    Failure::Usage(format!("{what}:{lines}"))
+}
+
+/// The value may be a secret, so the error does not repeat it.
+fn pair<'a>(flag: &str, text: &'a str) -> Result<(&'a str, &'a str), Failure> {
+    let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
+    pair.ok_or_else(|| {
+        Failure::Usage(format!(
+            "a value of {flag} lacks its name; write {flag} NAME=VALUE"
+        ))
+    })
+}
+
+impl Args {
+    pub(super) fn text(&self) -> Result<String, Failure> {
+        code::read_text(&self.file, TEXT_LEN_MAX).map_err(Failure::Usage)
+    }
+
+    fn directory(&self) -> PathBuf {
+        let file = std::path::absolute(&self.file).unwrap_or_else(|_| self.file.clone());
+        file.parent().map(Path::to_owned).unwrap_or_default()
+    }
+
+    pub(super) fn name(&self) -> StackName {
+        self.name.clone().unwrap_or_else(|| {
+            let directory = self.directory().canonicalize().unwrap_or_default();
+            let stem = self.file.file_stem().filter(|stem| *stem != "template");
+            StackName::resembling(
+                &stem
+                    .or_else(|| directory.file_name())
+                    .unwrap_or_default()
+                    .to_string_lossy(),
+            )
+        })
+    }
+
+    pub(super) fn options(&self, caller: Caller) -> Options {
+        Options {
+            caller,
+            adopt: self.adopt,
+            delete_volumes: self.delete_volumes,
+        }
+    }
+
+    fn settings(&self, stack: StackName, is_secured: bool) -> Result<Settings, Failure> {
+        let mut inputs = Inputs::default();
+        if let Some(file) = &self.inputs {
+            let text = code::read_text(file, TEXT_LEN_MAX).map_err(Failure::Usage)?;
+            inputs
+                .read(&text)
+                .map_err(|why| Failure::Usage(format!("{}, {why}", file.display())))?;
+        }
+        for text in &self.input {
+            let (name, value) = pair("--input", text)?;
+            inputs.set(name, value);
+        }
+        let options = self.pool_option.iter().map(|text| {
+            pair("--pool-option", text).map(|(key, value)| (key.to_owned(), value.to_owned()))
+        });
+        let variable = |name: &str| {
+            std::env::var(name).map_err(|_| {
+                Failure::Usage(format!(
+                    "--s3 needs an access key; set {name} in the environment"
+                ))
+            })
+        };
+        let s3 = self.s3.as_ref().map(|url| {
+            let url = url.trim_end_matches('/').to_owned();
+            Ok::<_, Failure>(S3 {
+                url,
+                key_id: variable("AWS_ACCESS_KEY_ID")?,
+                secret: variable("AWS_SECRET_ACCESS_KEY")?,
+            })
+        });
+        Ok(Settings {
+            stack,
+            directory: self.directory(),
+            inputs,
+            is_secured,
+            pool_provider: self.pool_provider.clone(),
+            pool_options: options.collect::<Result<_, _>>()?,
+            s3: s3.transpose()?,
+        })
+    }
+
+    pub(super) fn load(
+        &self,
+        text: &str,
+        stack: &StackName,
+        is_secured: bool,
+        secrets: BTreeMap<String, String>,
+    ) -> Result<Loaded, Failure> {
+        let settings = self.settings(stack.clone(), is_secured)?;
+        let (directory, s3) = (settings.directory.clone(), settings.s3.clone());
+        let read = template::read(text, settings, Values::new(secrets));
+        let template = read.map_err(|findings| {
+            listed(
+                &format!("{} cannot be planned", self.file.display()),
+                &findings,
+            )
+        })?;
+        Ok(Loaded {
+            goal: Goal {
+                stack: template.stack,
+                source: Source::Template,
+            },
+            values: template.values,
+            report: Report {
+                findings: template.findings,
+                lines: template.lines,
+            },
+            files: Files {
+                directory,
+                code: template.code,
+                s3,
+            },
+        })
+    }
+
+    /// The caller. Without a cluster, the template's own errors are more useful than that one.
+    pub(super) async fn identity(&self, ctx: &Context, text: &str) -> anyhow::Result<Identity> {
+        Identity::find(ctx).await.or_else(|error| {
+            self.load(text, &self.name(), true, BTreeMap::new())?;
+            Err(match error.downcast() {
+                Ok(Failure::Unreachable(why)) => Failure::Unreachable(format!(
+                    "{why}\n`allot stack plan --offline` needs no cluster"
+                ))
+                .into(),
+                Ok(other) => other.into(),
+                Err(error) => error,
+            })
+        })
+    }
+}
+
+pub(super) async fn plan(ctx: &Context, args: &Args, is_offline: bool) -> anyhow::Result<()> {
+    let text = args.text()?;
+    if is_offline {
+        let name = args.name();
+        let Loaded {
+            goal,
+            values,
+            mut report,
+            ..
+        } = args.load(&text, &name, true, BTreeMap::new())?;
+        let (state, options) = (State::new(name), args.options(Caller::anybody()));
+        let plan = engine::plan(&goal, &state, &Live::default(), &values, &options);
+        report.add(&plan);
+        return view::plan(
+            ctx.output,
+            &state.name,
+            &goal,
+            &plan,
+            &report.findings,
+            &values,
+        );
+    }
+    let identity = args.identity(ctx, &text).await?;
+    let name = identity.qualify(&args.name())?;
+    let secrets = secrets::load(ctx, &name).await?;
+    let Loaded {
+        goal,
+        values,
+        mut report,
+        files,
+    } = args.load(&text, &name, identity.is_secured, secrets)?;
+    let mut session = Session::new(ctx, &name, files, None)?;
+    let mut run = session.run(values, args.options(identity.caller)).await?;
+    let plan = run.plan(&goal).await;
+    report.add(&plan);
+    view::plan(
+        ctx.output,
+        &name,
+        &goal,
+        &plan,
+        &report.findings,
+        &run.values,
+    )?;
+    Ok(report.check(Severity::Missing, "inputs are missing")?)
+}

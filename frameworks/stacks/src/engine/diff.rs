@@ -1,0 +1,152 @@
+//! Where a definition differs from what the cluster has, without what servers fill in.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::placeholder::{self, Placeholder, Values};
+use crate::resource::parse_app;
+use crate::{Kind, Resource};
+
+/// The fields whose live values may be somebody's passwords.
+const PRIVATE: [&str; 4] = ["env", "environment", "options", "agent_flags"];
+
+/// One value that differs. Neither side has a secret.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Change {
+    /// Such as `container.docker.image`.
+    pub path: String,
+    /// What the cluster has.
+    pub from: Value,
+    /// What it will have.
+    pub to: Value,
+}
+
+/// With all defaults, and in one spelling. Only apps are stored as they were written.
+pub(super) fn normal(kind: Kind, spec: &Value) -> Value {
+    match kind {
+        Kind::App => parse_app(spec).map_or_else(|_| spec.clone(), |(app, _)| json!(app)),
+        _ => spec.clone(),
+    }
+}
+
+/// A definition in normal form, with the live values of what it leaves to the server.
+pub(super) fn aligned(resource: &Resource, live: &Value) -> Value {
+    let mut spec = normal(resource.kind, &resource.spec);
+    let open = match resource.kind {
+        Kind::App | Kind::Function => "role",
+        Kind::Team => "members",
+        _ => return spec,
+    };
+    if let Some(map) = spec
+        .as_object_mut()
+        .filter(|map| map.get(open).is_none_or(|it| it.is_null() || it == "*"))
+    {
+        map.insert(open.to_owned(), live[open].clone());
+    }
+    for (list, key) in [
+        ("/portDefinitions", "port"),
+        ("/container/portMappings", "servicePort"),
+    ] {
+        let assigned = live.pointer(list).unwrap_or(&Value::Null);
+        let ports = spec
+            .pointer_mut(list)
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten();
+        for (at, port) in ports
+            .enumerate()
+            .filter(|(at, port)| port[key] == 0 && assigned[*at][key].is_u64())
+        {
+            port[key] = assigned[at][key].clone();
+        }
+    }
+    spec
+}
+
+/// The changes from `live` to `wanted`. `applied` is what the stack last sent.
+pub(super) fn changes(
+    live: &Value,
+    applied: &Value,
+    wanted: &Value,
+    values: &Values,
+) -> Vec<Change> {
+    let mut found = Vec::new();
+    compare("", [live, applied, wanted], values, &mut found);
+    found
+}
+
+fn is_same(live: &Value, spec: &Value, values: &Values) -> bool {
+    live == spec || (spec.is_string() && *live == values.resolve(spec))
+}
+
+fn compare(path: &str, all: [&Value; 3], values: &Values, found: &mut Vec<Change>) {
+    let [live, applied, wanted] = all;
+    if is_same(live, wanted, values) {
+        return;
+    }
+    match (live, wanted) {
+        (Value::Object(map), Value::Object(_) | Value::Null) => {
+            let keys: BTreeSet<_> = map
+                .keys()
+                .chain(wanted.as_object().into_iter().flat_map(|it| it.keys()))
+                .collect();
+            for key in keys {
+                let path = if path.is_empty() {
+                    key.clone()
+                } else {
+                    format!("{path}.{key}")
+                };
+                compare(&path, all.map(|it| &it[key]), values, found);
+            }
+        }
+        (Value::Array(items), Value::Array(_) | Value::Null) => {
+            for at in 0..items.len().max(wanted.as_array().map_or(0, Vec::len)) {
+                compare(
+                    &format!("{path}[{at}]"),
+                    all.map(|it| &it[at]),
+                    values,
+                    found,
+                );
+            }
+        }
+        _ => {
+            let mut placeholders = [applied, wanted].into_iter().flat_map(placeholder::all);
+            let is_private = placeholders.any(|it| matches!(it, Placeholder::Secret(_)))
+                || PRIVATE.contains(&path.split(['.', '[']).next().unwrap_or_default());
+            let from = match live {
+                _ if live.is_null() => Value::Null,
+                _ if is_same(live, applied, values) => values.show_all(applied),
+                Value::String(text) if !is_private => values.scrub(text).into(),
+                Value::Bool(_) | Value::Number(_) if !is_private => live.clone(),
+                _ => "(hidden)".into(),
+            };
+            found.push(Change {
+                path: path.to_owned(),
+                from,
+                to: values.show_all(wanted),
+            });
+        }
+    }
+}
+
+/// The paths and sizes of an app's persistent volumes, which are destroyed with it.
+pub(super) fn volumes(app: &Value) -> Vec<(&Value, &Value)> {
+    let all = app["container"]["volumes"].as_array().into_iter().flatten();
+    let mut kept: Vec<_> = all
+        .filter_map(|it| Some((&it["containerPath"], it.get("persistent")?)))
+        .collect();
+    kept.sort_by_key(|(path, _)| path.as_str());
+    kept
+}
+
+/// What a resource must give up before another gets it: its claims and its external volumes.
+pub(super) fn claims(resource: &Resource) -> Vec<String> {
+    let volumes = resource.spec["container"]["volumes"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let external = volumes.filter_map(|it| Some(it.get("external")?["name"].to_string()));
+    external.chain(resource.claims()).collect()
+}

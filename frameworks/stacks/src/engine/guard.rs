@@ -1,0 +1,122 @@
+//! What a stack may contain, and what its caller may apply.
+//!
+//! A team's members can write its stored state directly. So nothing in that state is trusted to
+//! stay within the team, least of all when an administrator acts on it.
+
+use allotment_framework_sdk::Role;
+use allotment_framework_sdk::security::{Caller, Object, Right, teams};
+use allotment_functions::{definition, runtimes};
+use allotment_services::core::id::AppId;
+
+use super::live::Live;
+use super::plan::{Goal, Source};
+use crate::resource::parse_app;
+use crate::{Kind, Resource, StackName};
+
+fn is_below(path: &str, above: &str) -> bool {
+    path.strip_prefix(above)
+        .is_some_and(|rest| rest.starts_with('/'))
+}
+
+/// Why a team's stack cannot have this resource.
+pub(super) fn outside(stack: &StackName, resource: &Resource) -> Option<String> {
+    let (
+        team,
+        Resource {
+            kind, name, spec, ..
+        },
+    ) = (stack.team()?, resource);
+    let is_inside = match kind {
+        Kind::Team | Kind::Quota | Kind::Pool => {
+            return Some(format!(
+                "a {kind} needs an administrator, who must apply the stack under a name without a team"
+            ));
+        }
+        Kind::App => {
+            AppId::parse(name).is_ok_and(|id| id.as_str() == name)
+                && spec["id"] == **name
+                && is_below(name, &format!("/{team}"))
+        }
+        Kind::Function => {
+            let role = spec["role"]
+                .as_str()
+                .filter(|role| Role::parse(role).is_ok());
+            definition::check_name(name).is_ok()
+                && role.is_some_and(|role| role == team || is_below(role, team))
+        }
+        Kind::Job => is_below(name, &stack.to_string()),
+        Kind::Bucket => true,
+    };
+    (!is_inside).then(|| format!("the {kind} {name} is outside team {team}: apps must be below /{team}, and functions in its role"))
+}
+
+/// What a stored definition would do with permissions that its team may lack.
+fn privilege(team: &str, resource: &Resource) -> Option<String> {
+    if resource.kind == Kind::Function {
+        let mut triggers = resource.spec["triggers"].as_array().into_iter().flatten();
+        return triggers
+            .any(|it| it["type"] == "directory")
+            .then(|| "watches a directory".to_owned());
+    }
+    let Ok((app, _)) = parse_app(&resource.spec) else {
+        return Some("is invalid".to_owned());
+    };
+    let parameters = app
+        .container
+        .iter()
+        .filter_map(|it| it.docker.as_ref())
+        .flat_map(|it| &it.parameters);
+    let named = parameters
+        .filter(|it| matches!(&*it.key, "user" | "u"))
+        .map(|it| &it.value);
+    if let Some(user) = app
+        .user
+        .iter()
+        .chain(named)
+        .find(|user| **user != teams::account(team))
+    {
+        return Some(format!("runs as the Unix user {user}"));
+    }
+    let is_own = |path: &&str| is_below(path.trim_start_matches('/'), team) && !path.contains("..");
+    resource
+        .secret_sources()
+        .find(|path| !is_own(path))
+        .map(|path| format!("reads the secret {path}"))
+}
+
+/// Why the caller cannot create or change this resource.
+pub(super) fn obstacle(
+    stack: &StackName,
+    goal: &Goal,
+    caller: &Caller,
+    live: &Live,
+    resource: &Resource,
+) -> Option<String> {
+    let Resource {
+        kind, name, spec, ..
+    } = resource;
+    let denied = match kind {
+        Kind::App => caller.may(Right::Run, Object::App(name)).err(),
+        Kind::Function => spec["role"]
+            .as_str()
+            .and_then(|role| caller.may(Right::Run, Object::Role(role)).err()),
+        _ => None,
+    };
+    let runtime = spec["runtime"]
+        .as_str()
+        .filter(|it| *kind == Kind::Function && !it.is_empty());
+    let runtime = runtime.filter(|it| !runtimes::is_built_in(it) && !live.runtimes.contains(*it));
+    let restored = stack.team().filter(|_| {
+        matches!(goal.source, Source::Revision(_))
+            && matches!(kind, Kind::App | Kind::Function)
+            && caller.is_limited()
+            && caller.can(Right::Run, Object::Cluster)
+    });
+    denied
+        .map(|why| why.to_string())
+        .or_else(|| runtime.map(|it| format!("the runtime {it} is not built in; an operator can add it with `allot functions --runtime {it}=image:IMAGE`")))
+        .or_else(|| {
+            let what = privilege(restored?, resource)?;
+            Some(format!("the stored {kind} {name} {what}, and the team can edit its revisions; let a member roll back, or apply a template that you have read"))
+        })
+}

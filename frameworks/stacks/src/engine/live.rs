@@ -1,0 +1,124 @@
+//! What the cluster has, in one form for all kinds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_functions::definition::FunctionView;
+use allotment_pools::core::Phase;
+use allotment_pools::core::view::PoolView;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::diff::normal;
+use crate::{Key, Kind, OWNER_LABEL};
+
+/// Whether a resource does what its definition says.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case", tag = "state", content = "reason")]
+pub enum Health {
+    /// It does. A job has succeeded.
+    #[default]
+    Ready,
+    /// It may yet.
+    Waiting(String),
+    /// It will not.
+    Failed(String),
+}
+
+/// One resource as the cluster has it.
+#[derive(Debug, Clone, Default)]
+pub struct Observed {
+    /// Its definition, with all defaults. It may contain secrets. Null for a job.
+    pub spec: Value,
+    /// The stack that an app or a function names.
+    pub owner: Option<String>,
+    /// Its health.
+    pub health: Health,
+    /// An app's latest failed task with this definition.
+    pub failure: Option<String>,
+    /// It was deleted, and its tasks or machines are stopping.
+    pub is_leaving: bool,
+    /// A pool has machines.
+    pub has_machines: bool,
+}
+
+/// The resources that were asked for and exist.
+#[derive(Debug, Clone, Default)]
+pub struct Live {
+    /// Each by its key.
+    pub resources: BTreeMap<Key, Observed>,
+    /// The kinds that could not be listed, and why.
+    pub unavailable: BTreeMap<Kind, String>,
+    /// The runtimes that the operator has added to the built-in ones.
+    pub runtimes: BTreeSet<String>,
+}
+
+impl Observed {
+    /// A resource that is healthy by existing.
+    pub fn ready(spec: Value) -> Self {
+        Self {
+            spec,
+            ..Self::default()
+        }
+    }
+
+    /// An entry of `GET /v2/apps`, with its counts, deployments and last failure.
+    pub fn app(app: &Value) -> Self {
+        let count = |key: &str| app[key].as_u64().unwrap_or(0);
+        let has = |key: &str| app[key].as_array().is_some_and(|all| !all.is_empty());
+        let wanted = count("instances");
+        let (good, word) = match has("healthChecks") {
+            true => (count("tasksHealthy"), "healthy"),
+            false => (count("tasksRunning"), "running"),
+        };
+        let failure = Some(&app["lastTaskFailure"]).filter(|it| it["version"] == app["version"]);
+        let health = match failure.and_then(|it| it["message"].as_str()) {
+            _ if good >= wanted && !has("deployments") => Health::Ready,
+            Some(why) => Health::Waiting(format!(
+                "{good} of {wanted} instances are {word}; the last failure: {why}"
+            )),
+            None if good >= wanted => Health::Waiting("its deployment has not finished".to_owned()),
+            None => Health::Waiting(format!("{good} of {wanted} instances are {word}")),
+        };
+        Self {
+            spec: normal(Kind::App, app),
+            owner: app["labels"][OWNER_LABEL].as_str().map(str::to_owned),
+            health,
+            failure: failure
+                .and_then(|it| it["taskId"].as_str())
+                .map(str::to_owned),
+            ..Self::default()
+        }
+    }
+
+    /// A function starts workers only when it is called, so it is ready once it is defined.
+    pub fn function(view: &FunctionView) -> Self {
+        let owner = view.definition.tags.get(OWNER_LABEL).cloned();
+        Self {
+            owner,
+            ..Self::ready(json!(view.definition))
+        }
+    }
+
+    /// A pool is ready when its minimum of agents has registered.
+    pub fn pool(view: &PoolView) -> Self {
+        let (n_agents, is_leaving) = (view.count(&[Phase::Running]), view.state == "removing");
+        let busy = view.machines.iter().find(|it| it.state == Phase::Retiring);
+        let health = match busy {
+            Some(machine) if is_leaving => Health::Waiting(format!(
+                "{}: {}; `allot pool rm {} --force` stops it now",
+                machine.name, machine.reason, view.name
+            )),
+            _ if view.state == "failing" => Health::Failed(view.summary.clone()),
+            _ if is_leaving || n_agents < view.spec.min as usize => {
+                Health::Waiting(view.summary.clone())
+            }
+            _ => Health::Ready,
+        };
+        Self {
+            health,
+            is_leaving,
+            has_machines: !view.machines.is_empty(),
+            ..Self::ready(json!(view.spec))
+        }
+    }
+}

@@ -1,0 +1,646 @@
+//! Performs a plan, stage by stage: write the intents, act, await health, write the results.
+//!
+//! Nothing but the store remembers anything, so the next plan resumes after any interruption.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use allotment_functions::archive;
+use serde_json::Value;
+
+use super::live::{Health, Live, Observed};
+use super::plan::{Goal, Options, Plan, Source, Stage, Work, plan};
+use super::state::{Op, Phase, Record, Revision, State, Status};
+use super::{diff, guard};
+use crate::placeholder::{self, Placeholder, Values};
+use crate::{Key, Kind, Resource};
+
+/// Enough to undo a few mistakes. All stacks share one namespace.
+const REVISIONS_MAX: usize = 5;
+/// An app is given up after this many failed tasks. A few are usual while its peers start.
+const FAILURES_MAX: usize = 5;
+/// An app must stay ready for this long, because a task that fails at once also runs for a moment.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+
+/// A wait is explained when it has lasted this long, and again each time it has quadrupled.
+const EXPLAIN_TIME: Duration = Duration::from_secs(5);
+
+/// Why something was not done.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Fault {
+    /// A step has failed. The apply is rolled back.
+    Failed(String),
+    /// The store or the lease is lost. Nothing more may be changed.
+    Aborted(String),
+}
+
+impl std::fmt::Display for Fault {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (Self::Failed(why) | Self::Aborted(why)) = self;
+        f.write_str(why)
+    }
+}
+
+impl std::error::Error for Fault {}
+
+/// How a resource is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Write {
+    /// It did not exist.
+    Create,
+    /// Its whole definition is replaced.
+    Update,
+    /// An app is scaled to 0.
+    Suspend,
+}
+
+/// All that the engine asks of the world.
+#[expect(async_fn_in_trait, reason = "the engine runs on one thread")]
+pub trait Cluster {
+    /// The keys and values that start with `prefix`.
+    async fn list(&mut self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, Fault>;
+    /// Stores all or nothing, and only while this process holds the lease.
+    async fn commit(&mut self, ops: Vec<Op>) -> Result<(), Fault>;
+    /// Those of these resources that exist. Each kind is listed once.
+    async fn observe(&mut self, records: &[&Record]) -> Live;
+    /// The value of a [`Placeholder::Fact`], if it has one yet.
+    async fn fact(&mut self, key: &str) -> Option<String>;
+    /// Reserves the ids of a job's clusters.
+    async fn reserve(&mut self, job: &Resource, spec: &Value) -> Result<Vec<u32>, Fault>;
+    /// Sends a definition, whose placeholders are replaced in `spec`.
+    async fn write(&mut self, how: Write, record: &Record, spec: &Value) -> Result<(), Fault>;
+    /// Begins to delete a resource, unless it is gone.
+    async fn remove(&mut self, record: &Record) -> Result<(), Fault>;
+    /// What `allot why` says about an app or a job that is waited for.
+    async fn explain(&mut self, record: &Record) -> Vec<String>;
+    /// Waits a little, says for what, and returns how long that was.
+    async fn pause(&mut self, reason: &str) -> Duration;
+    /// Tells of progress.
+    fn tell(&mut self, text: &str);
+}
+
+/// How an apply, a rollback or a removal has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// The cluster and the store already had what was wanted.
+    Unchanged,
+    /// They have it now.
+    Done,
+}
+
+/// One command's work on one stack.
+#[derive(Debug)]
+pub struct Run<'a, C> {
+    /// The world.
+    pub cluster: &'a mut C,
+    /// The stack, as it is stored.
+    pub state: State,
+    /// Its secrets, and the facts that are known.
+    pub values: Values,
+    /// What the user allows.
+    pub options: Options,
+    /// How long one stage may take.
+    pub timeout: Duration,
+    /// Whether a failed apply is undone.
+    pub rolls_back: bool,
+    /// The time of a new revision, in seconds since the Unix epoch.
+    pub now: f64,
+}
+
+/// What has been seen of a resource during a wait.
+#[derive(Default)]
+struct Watch {
+    failures: BTreeSet<String>,
+    ready_since: Option<Duration>,
+}
+
+impl<C: Cluster> Run<'_, C> {
+    /// Looks at the cluster, and plans the way to `goal`.
+    pub async fn plan(&mut self, goal: &Goal) -> Plan {
+        self.survey(goal).await.0
+    }
+
+    /// The same, with what was seen.
+    pub async fn survey(&mut self, goal: &Goal) -> (Plan, Live) {
+        let is_template = goal.source == Source::Template;
+        // A stored bucket may name any server, and a finished job is not looked up.
+        let new = goal
+            .stack
+            .resources
+            .iter()
+            .filter(|it| is_template || !matches!(it.kind, Kind::Bucket | Kind::Job));
+        let new =
+            new.filter(|it| it.kind != Kind::Job || !self.state.records.contains_key(&it.key()));
+        let new: Vec<_> = new
+            .map(|it| Record::new(it.clone(), Phase::Creating))
+            .collect();
+        let old = self
+            .state
+            .records
+            .values()
+            .filter(|it| match it.resource.kind {
+                Kind::Bucket => false,
+                Kind::Job => !matches!(it.phase, Phase::Done | Phase::Kept),
+                _ => true,
+            });
+        let is_inside = |it: &&Record| guard::outside(&self.state.name, &it.resource).is_none();
+        let records: Vec<&Record> = old.chain(&new).filter(is_inside).collect();
+        let live = self.cluster.observe(&records).await;
+        let facts = facts_in(records.iter().map(|it| &it.resource.spec));
+        self.learn(facts).await;
+        self.learn_outputs(&goal.stack.outputs).await;
+        (
+            plan(goal, &self.state, &live, &self.values, &self.options),
+            live,
+        )
+    }
+
+    async fn learn(&mut self, keys: BTreeSet<String>) {
+        for key in keys {
+            if let Some(value) = self.cluster.fact(&key).await {
+                self.values.facts.insert(key, value);
+            }
+        }
+    }
+
+    /// Asks for the facts that these outputs need.
+    pub async fn learn_outputs(&mut self, outputs: &BTreeMap<String, String>) {
+        let texts: Vec<Value> = outputs.values().map(|it| it.as_str().into()).collect();
+        self.learn(facts_in(&texts)).await;
+    }
+
+    /// Performs a plan for `goal` that has no blockers.
+    ///
+    /// # Errors
+    /// What has failed, and what became of the stack.
+    pub async fn apply(&mut self, goal: &Goal, plan: Plan) -> Result<Outcome, Fault> {
+        if let Some((_, why)) = plan.blockers.first() {
+            return Err(Fault::Failed(why.clone()));
+        }
+        let is_complete = self
+            .state
+            .head
+            .as_ref()
+            .is_some_and(|head| head.status == Status::Complete);
+        let digest = archive::hash(&serde_json::to_vec(&goal.stack).unwrap_or_default());
+        let is_current = self.state.current().is_some_and(|it| it.digest == digest);
+        if plan.work.is_empty() && is_complete && is_current && goal.source != Source::Nothing {
+            return Ok(Outcome::Unchanged);
+        }
+        let (status, target) = match goal.source {
+            Source::Template => (Status::Applying, None),
+            Source::Revision(number) => (Status::RollingBack, Some(number)),
+            Source::Nothing => (Status::Removing, None),
+        };
+        let begin = self
+            .state
+            .set_head(|head| (head.status, head.target, head.error) = (status, target, None));
+        self.cluster.commit(vec![begin]).await?;
+        let (clean, build): (Vec<_>, Vec<_>) = plan
+            .work
+            .into_iter()
+            .partition(|(stage, _)| matches!(stage, Stage::Clean(_)));
+        match self.perform(build).await {
+            Err(Fault::Failed(why)) => return Err(self.undo(goal, why).await),
+            other => other?,
+        }
+        let is_empty = matches!(goal.source, Source::Nothing | Source::Revision(0));
+        if !is_empty {
+            self.store_revision(goal, (!is_current).then_some(digest))
+                .await?;
+        }
+        // What is deleted cannot be brought back, so a failure from here on undoes nothing.
+        if let Err(fault) = self.perform(clean).await {
+            if let Fault::Failed(why) = &fault {
+                let op = self.state.set_head(|head| head.error = Some(why.clone()));
+                self.cluster.commit(vec![op]).await?;
+                return Err(Fault::Failed(format!(
+                    "{why}\nonly deletions are left; run the command again to finish them"
+                )));
+            }
+            return Err(fault);
+        }
+        if goal.source != Source::Nothing {
+            self.set_status(
+                if is_empty {
+                    Status::RolledBack
+                } else {
+                    Status::Complete
+                },
+                None,
+            )
+            .await?;
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Deletes all that is stored of a stack, after its resources and its secrets.
+    ///
+    /// # Errors
+    /// The store cannot be written.
+    pub async fn erase(&mut self) -> Result<(), Fault> {
+        let mut ops = vec![(self.state.head_key(), None)];
+        for prefix in [self.state.records_prefix(), self.state.revisions_prefix()] {
+            ops.extend(
+                self.cluster
+                    .list(&prefix)
+                    .await?
+                    .into_iter()
+                    .map(|(key, _)| (key, None)),
+            );
+        }
+        self.state = State::new(self.state.name.clone());
+        self.cluster.commit(ops).await
+    }
+
+    /// The ids of the secrets that a record or a revision still uses.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub async fn secrets_in_use(
+        &mut self,
+        with_revisions: bool,
+    ) -> Result<BTreeSet<String>, Fault> {
+        let mut resources: Vec<Resource> = self
+            .state
+            .records
+            .values()
+            .map(|it| it.resource.clone())
+            .collect();
+        if with_revisions {
+            let stored = self.cluster.list(&self.state.revisions_prefix()).await?;
+            resources.extend(
+                stored
+                    .iter()
+                    .filter_map(|(_, value)| serde_json::from_slice(value).ok()),
+            );
+        }
+        let path = self.state.name.secrets_path();
+        Ok(resources
+            .iter()
+            .flat_map(|it| it.secrets(&path))
+            .map(str::to_owned)
+            .collect())
+    }
+
+    async fn set_status(&mut self, status: Status, error: Option<&str>) -> Result<(), Fault> {
+        let error = error.map(|why| format!("{why:.4000}"));
+        let op = self
+            .state
+            .set_head(|head| (head.status, head.target, head.error) = (status, None, error));
+        self.cluster.commit(vec![op]).await
+    }
+
+    /// One commit, so that a revision is complete or absent. No digest: the latest is the same.
+    async fn store_revision(&mut self, goal: &Goal, digest: Option<String>) -> Result<(), Fault> {
+        let mut revisions = self.state.head.clone().unwrap_or_default().revisions;
+        let mut ops = Vec::new();
+        if let Some(digest) = digest {
+            let number = revisions.last().map_or(1, |it| it.number.saturating_add(1));
+            ops.extend(
+                goal.stack
+                    .resources
+                    .iter()
+                    .map(|it| self.state.revision_op(number, it)),
+            );
+            revisions.push(Revision {
+                number,
+                by: self.options.caller.to_string(),
+                at: self.now,
+                digest,
+                restores: if let Source::Revision(earlier) = goal.source {
+                    Some(earlier)
+                } else {
+                    None
+                },
+                description: goal.stack.description.clone(),
+                outputs: goal.stack.outputs.clone(),
+            });
+        }
+        for old in revisions
+            .drain(..revisions.len().saturating_sub(REVISIONS_MAX))
+            .collect::<Vec<_>>()
+        {
+            let keys = self
+                .cluster
+                .list(&self.state.revision_prefix(old.number))
+                .await?;
+            ops.extend(keys.into_iter().map(|(key, _)| (key, None)));
+        }
+        for resource in &goal.stack.resources {
+            if let Some(record) = self
+                .state
+                .records
+                .get(&resource.key())
+                .filter(|it| it.is_adopted)
+                .cloned()
+            {
+                ops.push(self.state.set(Record {
+                    is_adopted: false,
+                    ..record
+                }));
+            }
+        }
+        ops.push(self.state.set_head(|head| {
+            head.target = head
+                .target
+                .and_then(|_| revisions.last().map(|it| it.number));
+            (head.status, head.revisions) = (Status::Cleaning, revisions);
+        }));
+        self.cluster.commit(ops).await
+    }
+
+    /// Returns to the latest revision after a failure, and says what became of the stack.
+    async fn undo(&mut self, goal: &Goal, why: String) -> Fault {
+        let undone = match self.rolls_back && goal.source == Source::Template {
+            true => self.roll_back(&why).await.map(Some),
+            false => Ok(None),
+        };
+        let (status, sequel) = match undone {
+            Ok(Some(0)) => (Status::RolledBack, "the apply was rolled back".to_owned()),
+            Ok(Some(number)) => (
+                Status::RolledBack,
+                format!("the stack was rolled back to revision {number}"),
+            ),
+            Ok(None) => (
+                Status::Failed,
+                "nothing was undone; apply a template, or run `allot stack rollback`".to_owned(),
+            ),
+            Err(Fault::Failed(second)) => (
+                Status::Failed,
+                format!(
+                    "the rollback has failed too: {second}\napply a template, or run `allot stack rollback`"
+                ),
+            ),
+            Err(Fault::Aborted(second)) => {
+                return Fault::Aborted(format!("{why}\nthe rollback was interrupted: {second}"));
+            }
+        };
+        match self.set_status(status, Some(&why)).await {
+            Ok(()) => Fault::Failed(format!("{why}\n{sequel}")),
+            Err(second) => Fault::Aborted(format!("{why}\n{second}")),
+        }
+    }
+
+    async fn roll_back(&mut self, why: &str) -> Result<u32, Fault> {
+        self.cluster.tell(&format!("{why}; rolling back"));
+        self.set_status(Status::RollingBack, Some(why)).await?;
+        let number = self.state.current().map_or(0, |it| it.number);
+        let goal = Goal {
+            stack: self.state.revision(self.cluster, number).await?,
+            source: Source::Revision(number),
+        };
+        // These flags were given for the template's plan, which the user has seen.
+        (self.options.adopt, self.options.delete_volumes) = (false, false);
+        let plan = self.plan(&goal).await;
+        if let Some((_, why)) = plan.blockers.first() {
+            return Err(Fault::Failed(why.clone()));
+        }
+        self.perform(plan.work).await.map(|()| number)
+    }
+
+    async fn perform(
+        &mut self,
+        stages: impl IntoIterator<Item = (Stage, Vec<(Work, Record)>)>,
+    ) -> Result<(), Fault> {
+        for (_, mut work) in stages {
+            // An update may free a route or a port for a new resource.
+            work.sort_by_key(|(work, record)| {
+                (record.resource.kind, *work == Work::Write(Write::Create))
+            });
+            self.stage(work).await?;
+        }
+        Ok(())
+    }
+
+    fn failed(&self, record: &Record, fault: Fault) -> Fault {
+        let Resource { kind, name, .. } = &record.resource;
+        match fault {
+            Fault::Failed(why) => {
+                Fault::Failed(format!("{kind} {name}: {}", self.values.scrub(&why)))
+            }
+            Fault::Aborted(why) => Fault::Aborted(self.values.scrub(&why)),
+        }
+    }
+
+    /// A definition as it is sent.
+    fn resolved(&self, record: &Record) -> Result<Value, Fault> {
+        let spec = &record.resource.spec;
+        let is_fact = |it: &Placeholder<'_>| matches!(it, Placeholder::Fact(_));
+        let why = match placeholder::all(spec)
+            .into_iter()
+            .find(|it| self.values.get(*it).is_none())
+        {
+            None => return Ok(self.values.resolve(spec)),
+            Some(found) if is_fact(&found) => {
+                format!("{found} has no value; it needs a running agent or framework")
+            }
+            Some(found) => format!("{found} has no value; apply the template with its inputs"),
+        };
+        Err(self.failed(record, Fault::Failed(why)))
+    }
+
+    async fn stage(&mut self, mut work: Vec<(Work, Record)>) -> Result<(), Fault> {
+        let writes = work
+            .iter()
+            .filter(|(work, _)| matches!(work, Work::Write(_)));
+        let unknown = &facts_in(writes.map(|(_, it)| &it.resource.spec))
+            - &self.values.facts.keys().cloned().collect();
+        self.learn(unknown).await;
+        let mut intents = Vec::new();
+        for (work, record) in &mut work {
+            match work {
+                Work::Remove => record.phase = Phase::Removing,
+                Work::Write(_) if record.resource.kind == Kind::Job => {
+                    let reserved = self
+                        .cluster
+                        .reserve(&record.resource, &self.resolved(record)?)
+                        .await;
+                    record.clusters = reserved.map_err(|fault| self.failed(record, fault))?;
+                }
+                _ => {}
+            }
+            intents.push(match work {
+                Work::Forget => self.state.forget(&record.resource),
+                _ => self.state.set(record.clone()),
+            });
+        }
+        self.cluster.commit(intents).await?;
+        work.retain(|(work, _)| !matches!(work, Work::Save | Work::Forget));
+        for (work, record) in &work {
+            let done = match work {
+                Work::Write(Write::Suspend) => {
+                    self.cluster
+                        .write(Write::Suspend, record, &Value::Null)
+                        .await
+                }
+                Work::Write(how) => {
+                    self.cluster
+                        .write(*how, record, &self.resolved(record)?)
+                        .await
+                }
+                Work::Remove => self.cluster.remove(record).await,
+                _ => Ok(()),
+            };
+            done.map_err(|fault| self.failed(record, fault))?;
+        }
+        self.wait(work).await
+    }
+
+    /// Waits until each resource is healthy or gone, and stores that as it happens.
+    async fn wait(&mut self, mut work: Vec<(Work, Record)>) -> Result<(), Fault> {
+        let (mut waited, mut watches) = (Duration::ZERO, BTreeMap::<Key, Watch>::new());
+        let mut explain_at = EXPLAIN_TIME;
+        while !work.is_empty() {
+            let live = self
+                .cluster
+                .observe(&work.iter().map(|(_, it)| it).collect::<Vec<_>>())
+                .await;
+            let (mut ops, mut waiting, mut fault) = (Vec::new(), Vec::new(), None);
+            for (what, record) in work {
+                let (key, is_suspended) =
+                    (record.resource.key(), what == Work::Write(Write::Suspend));
+                let is_removed = record.phase == Phase::Removing && !is_suspended;
+                let health = match (live.unavailable.get(&key.0), live.resources.get(&key)) {
+                    (Some(why), _) => Health::Waiting(why.clone()),
+                    (None, None) if is_removed || is_suspended => Health::Ready,
+                    (None, None) => Health::Failed("somebody has deleted it".to_owned()),
+                    (None, Some(it)) if is_suspended => it.health.clone(),
+                    (None, Some(it)) if is_removed => leaving(key.0, it),
+                    (None, Some(it)) => {
+                        self.health(&record, it, watches.entry(key.clone()).or_default(), waited)
+                    }
+                };
+                match health {
+                    Health::Ready => {
+                        let word = match key.0 {
+                            _ if is_removed => "deleted",
+                            _ if is_suspended => "scaled to 0",
+                            Kind::Job => "finished",
+                            _ => "ready",
+                        };
+                        self.cluster.tell(&format!("{} {} is {word}", key.0, key.1));
+                        let phase = if is_suspended {
+                            Phase::Kept
+                        } else {
+                            Phase::Done
+                        };
+                        ops.push(if is_removed {
+                            self.state.forget(&record.resource)
+                        } else {
+                            self.state.set(Record { phase, ..record })
+                        });
+                    }
+                    Health::Waiting(why) => waiting.push((why, (what, record))),
+                    Health::Failed(why) => {
+                        fault = fault.or_else(|| Some(self.failed(&record, Fault::Failed(why))))
+                    }
+                }
+            }
+            if !ops.is_empty() {
+                self.cluster.commit(ops).await?;
+            }
+            fault.map_or(Ok(()), Err)?;
+            if let Some((why, (_, record))) = waiting.first() {
+                if waited >= self.timeout {
+                    let why = self.explained(record, why).await;
+                    let why = format!(
+                        "gave up after {} s (--timeout): {why}",
+                        self.timeout.as_secs()
+                    );
+                    return Err(self.failed(record, Fault::Failed(why)));
+                }
+                if waited >= explain_at {
+                    explain_at *= 4;
+                    let why = Fault::Failed(self.explained(record, why).await);
+                    self.cluster
+                        .tell(&format!("still waiting for {}", self.failed(record, why)));
+                }
+                let others = if waiting.len() > 1 {
+                    format!(" (and {} more)", waiting.len() - 1)
+                } else {
+                    String::new()
+                };
+                waited += self
+                    .cluster
+                    .pause(&format!(
+                        "{}{others}",
+                        self.failed(record, Fault::Failed(why.clone()))
+                    ))
+                    .await;
+            }
+            work = waiting.into_iter().map(|(_, it)| it).collect();
+        }
+        Ok(())
+    }
+
+    /// After a rollback it is too late to ask why.
+    async fn explained(&mut self, record: &Record, why: &str) -> String {
+        let lines = self.cluster.explain(record).await;
+        [vec![why.to_owned()], lines].concat().join("\n  ")
+    }
+
+    fn health(
+        &self,
+        record: &Record,
+        live: &Observed,
+        watch: &mut Watch,
+        waited: Duration,
+    ) -> Health {
+        if record.resource.kind != Kind::App {
+            return live.health.clone();
+        }
+        if live
+            .failure
+            .as_ref()
+            .is_some_and(|task| watch.failures.insert(task.clone()))
+            || live.health != Health::Ready
+        {
+            watch.ready_since = None;
+        }
+        match &live.health {
+            Health::Waiting(why) if watch.failures.len() >= FAILURES_MAX => {
+                Health::Failed(format!("{FAILURES_MAX} tasks have failed: {why}"))
+            }
+            Health::Ready
+                if waited < *watch.ready_since.get_or_insert(waited) + SETTLE_TIME
+                    && live.spec["instances"] != 0 =>
+            {
+                Health::Waiting("it has just started".to_owned())
+            }
+            Health::Ready => {
+                let wanted = diff::aligned(&record.resource, &live.spec);
+                let changes = diff::changes(&live.spec, &wanted, &wanted, &self.values);
+                changes.first().map_or(Health::Ready, |it| {
+                    Health::Failed(format!(
+                        "its {} was changed or rolled back meanwhile",
+                        it.path
+                    ))
+                })
+            }
+            other => other.clone(),
+        }
+    }
+}
+
+/// The health of a deletion, while the resource is still seen.
+fn leaving(kind: Kind, live: &Observed) -> Health {
+    match &live.health {
+        // The history keeps a job.
+        Health::Ready | Health::Failed(_) if kind == Kind::Job => Health::Ready,
+        Health::Waiting(why) | Health::Failed(why) => Health::Waiting(why.clone()),
+        Health::Ready => Health::Waiting("it is stopping".to_owned()),
+    }
+}
+
+fn facts_in<'a>(specs: impl IntoIterator<Item = &'a Value>) -> BTreeSet<String> {
+    let all = specs.into_iter().flat_map(placeholder::all);
+    all.filter_map(|it| {
+        if let Placeholder::Fact(key) = it {
+            Some(key.to_owned())
+        } else {
+            None
+        }
+    })
+    .collect()
+}

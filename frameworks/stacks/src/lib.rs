@@ -1,0 +1,16 @@
+//! Stacks: teams, quotas, pools, apps, functions and jobs from one template.
+//!
+//! - [`template`] reads TOSCA or CloudFormation into a [`Stack`].
+//! - [`engine`] compares a stack with the cluster, and applies the difference.
+//! - [`placeholder`] keeps secrets, and values that are known only later, out of both.
+//!
+//! There is no daemon: `allot stack` drives the engine with its caller's permissions.
+
+pub mod engine;
+mod name;
+pub mod placeholder;
+mod resource;
+pub mod template;
+
+pub use name::StackName;
+pub use resource::{Job, Key, Kind, OWNER_LABEL, Quota, Resource, Stack, Team};

@@ -1,0 +1,404 @@
+//! `AWS::Serverless::Function` and `AWS::Lambda::Function`, with their code, layers and aliases.
+
+use allotment_functions::definition::{Code, Definition};
+use allotment_functions::trigger::{Http, Trigger, s3_endpoint};
+
+use super::{Class, NO_IAM, Reader};
+use crate::Kind;
+use crate::placeholder;
+use crate::template::code::Part;
+use crate::template::context::is_unknown;
+use crate::template::fields::Fields;
+use crate::template::native;
+use crate::template::tree::Node;
+
+const NO_VERSIONS: &str = "functions have no versions or aliases, so this is the function itself";
+
+/// A function to which other resources may still add triggers.
+pub(super) struct Draft {
+    id: String,
+    line: usize,
+    definition: Definition,
+}
+
+/// The function's name in a name, an ARN or an integration URI, without a qualifier.
+pub(super) fn name_in(text: &str) -> &str {
+    if placeholder::is_missing(text) {
+        return text;
+    }
+    let name = text.split_once(":function:").map_or(text, |(_, name)| name);
+    if name.starts_with("arn:") {
+        name
+    } else {
+        name.split([':', '/']).next().unwrap_or(name)
+    }
+}
+
+impl Reader<'_> {
+    pub(super) fn function(&self, class: Class, mut f: Fields<'_>) {
+        let (cx, line, id) = (self.cx, f.line, self.cx.subject().to_string());
+        let name = native::name(cx, Kind::Function, &id, f.take("FunctionName").as_ref());
+        let defaults = Definition::default();
+        let mut definition = Definition {
+            memory_mib: f.whole("MemorySize").unwrap_or(defaults.memory_mib),
+            timeout_secs: f.whole("Timeout").unwrap_or(defaults.timeout_secs),
+            workers_max: f.whole("ReservedConcurrentExecutions"),
+            description: f.text("Description").unwrap_or_default(),
+            environment: f.nested("Environment").pairs("Variables"),
+            ..defaults
+        };
+        let at = f.line_of("Environment");
+        for (variable, value) in &mut definition.environment {
+            *value = self.localized(at, value);
+            if value.contains("{{resolve:") {
+                cx.block(
+                    at,
+                    format!("{variable} is read from an AWS store; use a NoEcho parameter instead"),
+                );
+            }
+        }
+        if class == Class::SamFunction {
+            definition.tags = f.pairs("Tags");
+        }
+        for tag in f.node("Tags").items() {
+            let mut tag = Fields::of(cx, "Tags", tag);
+            definition.tags.extend(
+                tag.required("Key")
+                    .zip(tag.text("Value").or_else(|| Some(String::new()))),
+            );
+        }
+        self.code(class, &mut f, &mut definition);
+        f.ignore(
+            &[
+                "Role",
+                "Policies",
+                "PermissionsBoundary",
+                "AssumeRolePolicyDocument",
+                "RolePath",
+            ],
+            NO_IAM,
+        );
+        f.ignore(
+            &["Tracing", "TracingConfig", "LoggingConfig"],
+            "logs and traces are the cluster's",
+        );
+        f.ignore(
+            &[
+                "Architectures",
+                "EphemeralStorage",
+                "SnapStart",
+                "ProvisionedConcurrencyConfig",
+                "RuntimeManagementConfig",
+                "RecursiveLoop",
+                "KmsKeyArn",
+                "PropagateTags",
+            ],
+            "workers run on the agents as they are",
+        );
+        f.ignore(
+            &[
+                "DeploymentPreference",
+                "VersionDescription",
+                "AutoPublishCodeSha256",
+                "AutoPublishAliasAllProperties",
+                "VersionDeletionPolicy",
+            ],
+            "a change applies to all calls at once",
+        );
+        f.reject(
+            &["VpcConfig", "FileSystemConfigs"],
+            "workers use the agents' network and disks; remove it",
+        );
+        f.reject(
+            &["DeadLetterQueue", "DeadLetterConfig"],
+            "failed events stay with the function; remove it",
+        );
+        if let Some(alias) = f.take("AutoPublishAlias") {
+            cx.note(alias.line, format!("AutoPublishAlias: {NO_VERSIONS}"));
+        }
+        retries(&mut f.nested("EventInvokeConfig"), &mut definition);
+        if f.has("FunctionUrlConfig") {
+            definition
+                .triggers
+                .push(self.url_trigger(&mut f.nested("FunctionUrlConfig")));
+        }
+        for (event, node) in f.nested("Events").rest() {
+            definition.triggers.extend(self.event(&event, &node));
+        }
+        if let Some(other) = self.functions.borrow_mut().insert(
+            name.clone(),
+            Draft {
+                id,
+                line,
+                definition,
+            },
+        ) {
+            cx.refuse(
+                line,
+                format!(
+                    "{} is also the function {name}; give one of them another name",
+                    other.id
+                ),
+            );
+        }
+    }
+
+    fn code(&self, class: Class, f: &mut Fields<'_>, definition: &mut Definition) {
+        let cx = self.cx;
+        let is_image = f.one_of("PackageType", &["Zip", "Image"]) == Some("Image");
+        let (source, inline, image) = match class {
+            Class::SamFunction => (f.node("CodeUri"), f.take("InlineCode"), f.take("ImageUri")),
+            _ => {
+                let code = f.node("Code");
+                (
+                    code.clone(),
+                    code.get("ZipFile").cloned(),
+                    code.get("ImageUri").cloned(),
+                )
+            }
+        };
+        if is_image || image.is_some() {
+            let name = image
+                .as_ref()
+                .and_then(Node::as_str)
+                .filter(|name| !name.is_empty());
+            if name.is_none() {
+                cx.block(
+                    f.line,
+                    "images are not built here; push the image, and set ImageUri",
+                );
+            }
+            if class == Class::SamFunction && !source.is_null() {
+                cx.no_effect(source.line, "CodeUri: the image has the code");
+            }
+            f.ignore(&["Runtime", "Handler", "Layers"], "the image has the code");
+            let mut config = f.nested("ImageConfig");
+            definition.code = Code::Image {
+                name: name.unwrap_or("(unbuilt)").to_owned(),
+                entrypoint: config.texts("EntryPoint"),
+                command: config.texts("Command"),
+                workdir: config.text("WorkingDirectory"),
+            };
+            return;
+        }
+        definition.runtime = f.text("Runtime").unwrap_or_default();
+        definition.handler = f.text("Handler").unwrap_or_default();
+        let mut parts: Vec<_> = f
+            .node("Layers")
+            .items()
+            .iter()
+            .map(|layer| self.layer_part(layer))
+            .collect();
+        parts.push(match &inline {
+            Some(text) => self.inline(text, &definition.runtime),
+            None => self.path(&source).map(Part::Path),
+        });
+        let line = inline.map_or(source.line, |text| text.line);
+        definition.code = Code::Zip(cx.hash(line, parts.into_iter().collect()));
+    }
+
+    fn inline(&self, node: &Node, runtime: &str) -> Option<Part> {
+        let name = if runtime.starts_with("nodejs") {
+            "index.js"
+        } else {
+            "index.py"
+        };
+        let text = node.as_str().unwrap_or_default();
+        if placeholder::is_missing(text) {
+            return None;
+        }
+        if text.is_empty() || placeholder::within(text).next().is_some() {
+            self.cx.refuse(node.line, "inline code must be text without secrets or values that are known only after apply; pass those in the environment");
+        }
+        Some(Part::Inline(name.to_owned(), text.to_owned()))
+    }
+
+    /// The local path in `CodeUri`, `Code`, `ContentUri` or `Content`.
+    fn path(&self, source: &Node) -> Option<std::path::PathBuf> {
+        let field = |keys: [&str; 2]| keys.iter().find_map(|key| source.get_str(key));
+        let place = match (source.as_str(), field(["Bucket", "S3Bucket"])) {
+            (Some(place), _) => place.to_owned(),
+            (None, Some(bucket)) => format!(
+                "s3://{bucket}/{}",
+                field(["Key", "S3Key"]).unwrap_or_default()
+            ),
+            (None, None) => {
+                self.cx.block(
+                    source.line,
+                    "no code is given; set its path, which is `.` for the template's directory",
+                );
+                return None;
+            }
+        };
+        self.cx.local(source.line, &place)
+    }
+
+    fn layer_part(&self, layer: &Node) -> Option<Part> {
+        let id = layer.as_str().unwrap_or_default();
+        let Some((Class::Layer, properties)) = self.evaluated.get(id) else {
+            if !is_unknown(layer) {
+                self.cx.block(layer.line, format!("the layer {id:.200} is on AWS; put its files into the function's code, or into a layer of this template"));
+            }
+            return None;
+        };
+        let source = properties
+            .get("ContentUri")
+            .or_else(|| properties.get("Content"));
+        let path = self.path(
+            &source
+                .cloned()
+                .unwrap_or_else(|| Node::default().at(properties.line)),
+        )?;
+        // `sam build` moves the modules of such a layer into `python/`.
+        let method = self
+            .resources
+            .get(id)?
+            .get("Metadata")
+            .and_then(|it| it.get_str("BuildMethod"));
+        let is_flat = method.is_some_and(|it| it.starts_with("python")) && !Part::has_python(&path);
+        Some(if is_flat {
+            Part::Path(path)
+        } else {
+            Part::Layer(path)
+        })
+    }
+
+    pub(super) fn layer(&self, mut f: Fields<'_>) {
+        let _ = (f.node("ContentUri"), f.node("Content"));
+        self.cx.note(f.line, "the layer's python/ and nodejs/node_modules/ are merged into the code of its functions; nothing is at /opt");
+        f.ignore(
+            &[
+                "LayerName",
+                "Description",
+                "CompatibleRuntimes",
+                "CompatibleArchitectures",
+                "LicenseInfo",
+                "RetentionPolicy",
+                "PublishLambdaVersion",
+            ],
+            "a layer does not exist by itself",
+        );
+    }
+
+    pub(super) fn alias(&self, mut f: Fields<'_>) {
+        self.change(f.line, f.required("FunctionName"), |_| {});
+        self.cx.note(f.line, NO_VERSIONS);
+        f.ignore_rest("there is only the latest version");
+    }
+
+    fn url_trigger(&self, f: &mut Fields<'_>) -> Trigger {
+        f.require("AuthType");
+        let public = self.is_public(f, "AuthType");
+        f.one_of("InvokeMode", &["BUFFERED"]);
+        f.ignore(&["Cors"], super::api::NO_CORS);
+        Trigger::Http(Http {
+            public,
+            ..Http::default()
+        })
+    }
+
+    pub(super) fn url(&self, mut f: Fields<'_>) {
+        let trigger = self.url_trigger(&mut f);
+        f.ignore(&["Qualifier"], NO_VERSIONS);
+        self.attach(f.line, f.required("TargetFunctionArn"), [trigger]);
+    }
+
+    pub(super) fn invoke_config(&self, mut f: Fields<'_>) {
+        f.ignore(&["Qualifier"], NO_VERSIONS);
+        self.change(f.line, f.required("FunctionName"), |definition| {
+            retries(&mut f, definition)
+        });
+    }
+
+    /// Changes the function that a name, an ARN or an integration URI stands for.
+    fn change(&self, line: usize, target: Option<String>, change: impl FnOnce(&mut Definition)) {
+        let Some(target) = target.filter(|target| !placeholder::is_missing(target)) else {
+            return;
+        };
+        match self.functions.borrow_mut().get_mut(name_in(&target)) {
+            Some(draft) => change(&mut draft.definition),
+            None => self.cx.refuse(
+                line,
+                format!(
+                    "the target \"{target:.200}\" is not a Lambda or SAM function of this template"
+                ),
+            ),
+        }
+    }
+
+    pub(super) fn attach(
+        &self,
+        line: usize,
+        target: Option<String>,
+        triggers: impl IntoIterator<Item = Trigger>,
+    ) {
+        self.change(line, target, |definition| {
+            definition.triggers.extend(triggers)
+        });
+    }
+
+    pub(super) fn finish_functions(&self) {
+        let cx = self.cx;
+        for (
+            name,
+            Draft {
+                id,
+                line,
+                mut definition,
+            },
+        ) in self.functions.take()
+        {
+            cx.enter(&id);
+            definition.triggers.sort();
+            definition.triggers.dedup();
+            let watches = definition
+                .triggers
+                .iter()
+                .any(|it| matches!(it, Trigger::S3 { .. }));
+            if (watches || self.bucket_users.borrow().contains(&id))
+                && s3_endpoint(&definition.environment).is_none()
+            {
+                self.connect_to_s3(line, &mut definition);
+            }
+            native::function(cx, line, name, definition);
+        }
+    }
+
+    fn connect_to_s3(&self, line: usize, definition: &mut Definition) {
+        let cx = self.cx;
+        let mut set = |name: &str, value: &str| {
+            definition
+                .environment
+                .insert(name.to_owned(), value.to_owned())
+        };
+        let Some(s3) = &cx.settings.s3 else {
+            cx.block(
+                line,
+                "the function uses a bucket, which needs an S3 server; pass --s3 URL",
+            );
+            set("AWS_ENDPOINT_URL_S3", "(none)");
+            return;
+        };
+        let secret = cx.seal("s3-secret-key", &Node::text(line, &s3.secret));
+        set("AWS_ENDPOINT_URL_S3", &s3.url);
+        set("AWS_ACCESS_KEY_ID", &s3.key_id);
+        set("AWS_SECRET_ACCESS_KEY", secret.as_str().unwrap_or_default());
+        cx.note(
+            line,
+            "the function uses a bucket, so its environment gets your S3 server and access key",
+        );
+    }
+}
+
+fn retries(f: &mut Fields<'_>, definition: &mut Definition) {
+    definition.retries = f
+        .whole("MaximumRetryAttempts")
+        .unwrap_or(definition.retries);
+    definition.event_age_max_secs = f
+        .whole("MaximumEventAgeInSeconds")
+        .unwrap_or(definition.event_age_max_secs);
+    f.reject(
+        &["DestinationConfig"],
+        "results are not forwarded; remove it",
+    );
+}

@@ -1,0 +1,446 @@
+//! CloudFormation and SAM: the sections of a template, and what each resource type becomes.
+//!
+//! - `intrinsics`: `Fn::Sub` and the other functions. `references`: `Ref` and `Fn::GetAtt`.
+//! - `function`: both function types, and layers. `events`: schedules and buckets. `api`: routes.
+
+mod api;
+mod events;
+mod function;
+mod intrinsics;
+mod references;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::function::Draft;
+use super::context::Context;
+use super::fields::Fields;
+use super::inputs::{Input, Type};
+use super::tree::{Content, Node};
+use super::{Front, native};
+use crate::Kind;
+
+const TRANSFORMS: [&str; 2] = ["AWS::Serverless-2016-10-31", "AWS::LanguageExtensions"];
+
+/// The resource types that are treated alike.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Native(Kind),
+    SamFunction,
+    Function,
+    /// A version or an alias.
+    Alias,
+    Layer,
+    Url,
+    InvokeConfig,
+    Bucket,
+    Rule,
+    Schedule,
+    Api,
+    ApiPath,
+    ApiMethod,
+    ApiIntegration,
+    ApiRoute,
+    ApiStage,
+    /// Without effect, and why.
+    Inert(&'static str),
+    /// Refused, and why.
+    Unsupported(&'static str),
+}
+
+const NO_IAM: &str = "there is no IAM; the cluster's own permissions apply";
+const NO_AUTHORIZERS: &str = "without its authorization the API would be public; remove it, or use AuthorizationType AWS_IAM for the cluster's own authentication";
+
+fn class(name: &str) -> Class {
+    if let Some(kind) = name.strip_prefix("Allot::") {
+        let known = "Allotment's types are App, Job, Function, Pool, Team, Quota and Bucket";
+        return native::kind(kind).map_or(Class::Unsupported(known), Class::Native);
+    }
+    let (service, kind) = name
+        .strip_prefix("AWS::")
+        .and_then(|rest| rest.split_once("::"))
+        .unwrap_or_default();
+    match (service, kind) {
+        ("Serverless", "Function") => Class::SamFunction,
+        ("Lambda", "Function") => Class::Function,
+        ("Lambda", "Version" | "Alias") => Class::Alias,
+        ("Serverless" | "Lambda", "LayerVersion") => Class::Layer,
+        ("Lambda", "Url") => Class::Url,
+        ("Lambda", "EventInvokeConfig") => Class::InvokeConfig,
+        ("S3", "Bucket") => Class::Bucket,
+        ("Events", "Rule") => Class::Rule,
+        ("Scheduler", "Schedule") => Class::Schedule,
+        ("Serverless", "Api" | "HttpApi") | ("ApiGateway", "RestApi") | ("ApiGatewayV2", "Api") => {
+            Class::Api
+        }
+        ("ApiGateway", "Resource") => Class::ApiPath,
+        ("ApiGateway", "Method") => Class::ApiMethod,
+        ("ApiGatewayV2", "Integration") => Class::ApiIntegration,
+        ("ApiGatewayV2", "Route") => Class::ApiRoute,
+        ("ApiGateway" | "ApiGatewayV2", "Stage" | "Deployment") => Class::ApiStage,
+        ("ApiGateway", "Model" | "RequestValidator") => Class::Inert("requests are not validated"),
+        ("IAM", _)
+        | ("Lambda", "Permission" | "LayerVersionPermission")
+        | ("S3", "BucketPolicy")
+        | ("Serverless", "Connector") => Class::Inert(NO_IAM),
+        ("Logs", "LogGroup" | "LogStream" | "MetricFilter" | "ResourcePolicy")
+        | ("ApiGateway", "Account")
+        | ("CloudWatch", "Alarm" | "Dashboard")
+        | ("ApplicationInsights", "Application") => {
+            Class::Inert("there is no CloudWatch; logs and metrics are the cluster's")
+        }
+        ("ResourceGroups", "Group") | ("CDK", "Metadata") | ("Scheduler", "ScheduleGroup") => {
+            Class::Inert("it only groups or describes resources")
+        }
+        ("ApiGateway" | "ApiGatewayV2", "Authorizer" | "ApiKey" | "UsagePlan" | "UsagePlanKey") => {
+            Class::Unsupported(NO_AUTHORIZERS)
+        }
+        ("EC2" | "AutoScaling", _) => Class::Unsupported(
+            "Allotment provisions no virtual machines or networks; get machines from an Allot::Pool",
+        ),
+        ("ECS" | "Batch", _) => Class::Unsupported("run containers as Allot::App or Allot::Job"),
+        ("CloudFormation", _) | ("Serverless", "Application") | ("", _) => {
+            Class::Unsupported("there are no nested stacks, macros or custom resources")
+        }
+        _ => Class::Unsupported(
+            "Allotment does not have this AWS service; run an equivalent as an Allot::App",
+        ),
+    }
+}
+
+struct Reader<'a> {
+    cx: &'a Context,
+    parameters: BTreeMap<String, Node>,
+    mappings: Node,
+    conditions: Node,
+    decided: RefCell<BTreeMap<String, bool>>,
+    resources: Node,
+    globals: Node,
+    /// The resources that SAM implies, each with its class and the resource that implies it.
+    implied: BTreeMap<String, (Class, String)>,
+    /// Whether a reference makes the current resource wait for its target.
+    references_order: Cell<bool>,
+    /// The resources that refer to a bucket.
+    bucket_users: RefCell<BTreeSet<String>>,
+    /// The class and the evaluated properties of each resource whose condition holds.
+    evaluated: BTreeMap<String, (Class, Node)>,
+    /// By name in the cluster. Other resources add their triggers.
+    functions: RefCell<BTreeMap<String, Draft>>,
+    /// The names of the APIs, and of their stages.
+    apis: BTreeSet<String>,
+    stages: BTreeSet<String>,
+}
+
+pub(super) fn read(cx: &Context, root: &Node) -> Front {
+    let mut f = Fields::of(cx, "", root);
+    f.one_of("AWSTemplateFormatVersion", &["2010-09-09"]);
+    let description = f.text("Description");
+    for transform in f.node("Transform").items() {
+        if !transform
+            .as_str()
+            .is_some_and(|name| TRANSFORMS.contains(&name))
+        {
+            cx.refuse(
+                transform.line,
+                format!(
+                    "the macro {} is not supported; only {} are",
+                    transform.json(),
+                    TRANSFORMS.join(" and ")
+                ),
+            );
+        }
+    }
+    f.ignore(&["Metadata"], "it is for other tools");
+    f.ignore(&["Rules"], "they are not checked");
+    f.require("Resources");
+    let mut section = |name: &str| Node::map(f.line_of(name), f.nested(name).rest());
+    let (parameters, outputs) = (section("Parameters"), section("Outputs"));
+    let mut reader = Reader {
+        cx,
+        mappings: section("Mappings"),
+        conditions: section("Conditions"),
+        resources: section("Resources"),
+        globals: section("Globals"),
+        parameters: parameters
+            .entries()
+            .map(|(name, node)| (name.to_owned(), parameter(cx, name, node)))
+            .collect(),
+        decided: RefCell::default(),
+        implied: BTreeMap::new(),
+        references_order: false.into(),
+        bucket_users: RefCell::default(),
+        evaluated: BTreeMap::new(),
+        functions: RefCell::default(),
+        apis: BTreeSet::new(),
+        stages: BTreeSet::new(),
+    };
+    reader.imply();
+    for (name, node) in reader.conditions.entries() {
+        cx.enter(name);
+        reader.condition(name, node.line);
+    }
+    let declared = reader
+        .resources
+        .entries()
+        .filter_map(|(id, node)| Some((id.to_owned(), reader.declare(id, node)?)));
+    reader.evaluated = declared.collect();
+    reader.find_apis();
+    reader.create();
+    (
+        description,
+        outputs
+            .entries()
+            .filter_map(|(name, node)| reader.output(name, node))
+            .collect(),
+    )
+}
+
+fn parameter(cx: &Context, name: &str, node: &Node) -> Node {
+    cx.enter(name);
+    let mut f = Fields::of(cx, "", node);
+    let declared = f.required("Type").unwrap_or_default();
+    let kind = match declared.as_str() {
+        "Number" => Type::Number,
+        list if list.contains("List") => Type::Commas,
+        _ => Type::Text,
+    };
+    let names = [
+        ("AllowedValues", "valid_values"),
+        ("AllowedPattern", "pattern"),
+        ("MinLength", "min_length"),
+        ("MaxLength", "max_length"),
+        ("MinValue", "greater_or_equal"),
+        ("MaxValue", "less_or_equal"),
+    ];
+    let rules = names
+        .iter()
+        .filter_map(|(key, rule)| Some(((*rule).to_owned(), f.take(key)?)))
+        .collect();
+    // These document the template.
+    let _ = (f.node("Description"), f.node("ConstraintDescription"));
+    if declared.starts_with("AWS::SSM::Parameter::Value") {
+        f.ignore(&["Default"], "it names an entry of AWS's parameter store");
+    }
+    let (default, is_secret) = (f.take("Default"), f.flag("NoEcho").unwrap_or(false));
+    Input {
+        name,
+        line: node.line,
+        kind,
+        default,
+        is_required: true,
+        is_secret,
+        rules,
+    }
+    .value(cx)
+}
+
+/// SAM's rule for `Globals`: maps are merged, lists are joined, and other values are replaced.
+fn merged(global: &Node, own: &Node) -> Node {
+    match (&global.content, &own.content) {
+        (Content::Map(a), Content::Map(b)) => {
+            let mut map = (**a).clone();
+            map.extend(b.iter().map(|(key, value)| {
+                (
+                    key.clone(),
+                    a.get(key)
+                        .map_or_else(|| value.clone(), |it| merged(it, value)),
+                )
+            }));
+            Node::map(own.line, map)
+        }
+        (Content::List(a), Content::List(b)) => {
+            Node::list(own.line, a.iter().chain(b.iter()).cloned())
+        }
+        _ => own.clone(),
+    }
+}
+
+impl Reader<'_> {
+    /// Whether a resource or an output exists.
+    fn is_enabled(&self, node: &Node) -> bool {
+        let condition = node.get("Condition");
+        condition.is_none_or(|name| self.condition(name.as_str().unwrap_or_default(), name.line))
+    }
+
+    /// The evaluated `Globals` for a SAM type, with a resource's own properties over them.
+    fn with_globals(&self, section: &str, own: &Node, ignored: &[String]) -> Node {
+        match self.globals.get(section) {
+            Some(global) => {
+                let mut global = Fields::of(self.cx, "Globals", global).rest();
+                global.retain(|key, _| !ignored.iter().any(|it| it == "*" || **it == **key));
+                merged(&self.evaluate(&Node::map(own.line, global)), own)
+            }
+            None => own.clone(),
+        }
+    }
+
+    /// Reads what all resources have, and evaluates the properties.
+    fn declare(&self, id: &str, node: &Node) -> Option<(Class, Node)> {
+        let (cx, line) = (self.cx, node.line);
+        cx.declare(id, line);
+        if id.starts_with("Fn::") {
+            cx.refuse(
+                line,
+                "loops and macros are not supported; write the resources out",
+            );
+            return None;
+        }
+        let mut f = Fields::of(cx, "", node);
+        let name = f.required("Type");
+        let class = class(name.as_deref().unwrap_or_default());
+        let is_enabled = self.is_enabled(node);
+        match (name.as_deref(), class) {
+            (None, _) => {}
+            _ if !is_enabled => cx.no_effect(line, "its condition is false"),
+            (Some(name), Class::Unsupported(why)) => {
+                cx.refuse(line, format!("{name:.100} is not supported: {why}"))
+            }
+            (Some(name), _) => return Some((class, self.properties(name, class, f))),
+        }
+        f.rest();
+        None
+    }
+
+    fn properties(&self, name: &str, class: Class, mut f: Fields<'_>) -> Node {
+        let (cx, line) = (self.cx, f.line);
+        // A function waits for its bucket, although the bucket's notification refers to it.
+        // SAM moves an API's references into its stage, so the API may refer to itself.
+        let is_sam_api = class == Class::Api && name.starts_with("AWS::Serverless::");
+        self.references_order
+            .set(class != Class::Bucket && !is_sam_api);
+        for other in f.node("DependsOn").items() {
+            self.depend_on(other.as_str().unwrap_or_default(), other.line);
+        }
+        // These are read where they matter.
+        let _ = (f.node("Condition"), f.node("DeletionPolicy"));
+        if let Some(method) = f.node("Metadata").get("BuildMethod") {
+            cx.note(
+                method.line,
+                "the code is packed as it is; build it first, as `sam build` does",
+            );
+        }
+        f.ignore(
+            &["UpdateReplacePolicy", "UpdatePolicy", "CreationPolicy"],
+            "only DeletionPolicy and the health checks decide",
+        );
+        f.ignore(&["Connectors"], NO_IAM);
+        let mut own = f.nested("Properties");
+        // SAM moves these into other resources, so their references cannot form a cycle.
+        let orders = self.references_order.replace(false);
+        let moved = ["Events", "DeploymentPreference"]
+            .map(|key| Some((key.into(), self.evaluate(&own.take(key)?))));
+        self.references_order.set(orders);
+        let mut properties = self
+            .evaluate(&Node::map(line, own.rest()))
+            .as_map()
+            .cloned()
+            .unwrap_or_default();
+        properties.extend(moved.into_iter().flatten());
+        let section = name.strip_prefix("AWS::Serverless::").unwrap_or_default();
+        let properties = self.with_globals(
+            section,
+            &Node::map(line, properties),
+            &f.texts("IgnoreGlobals"),
+        );
+        self.references_order.set(false);
+        properties
+    }
+
+    fn create(&self) {
+        let cx = self.cx;
+        let is_function = |class: Class| matches!(class, Class::SamFunction | Class::Function);
+        let (functions, others): (Vec<_>, Vec<_>) = self
+            .evaluated
+            .iter()
+            .partition(|(_, (class, _))| is_function(*class));
+        for (id, (class, properties)) in functions.into_iter().chain(others) {
+            cx.enter(id);
+            let line = properties.line;
+            let name = self
+                .resources
+                .get(id)
+                .and_then(|node| node.get_str("Type"))
+                .unwrap_or_default();
+            let f = || Fields::of(cx, "", properties);
+            match class {
+                Class::Native(kind) => native::read(cx, *kind, properties),
+                Class::SamFunction | Class::Function => self.function(*class, f()),
+                Class::Alias => self.alias(f()),
+                Class::Layer => self.layer(f()),
+                Class::Url => self.url(f()),
+                Class::InvokeConfig => self.invoke_config(f()),
+                Class::Bucket => self.bucket(f()),
+                Class::Rule => self.rule(f()),
+                Class::Schedule => self.schedule(f()),
+                Class::Api => self.api(id, f()),
+                Class::ApiPath => self.api_path(f()),
+                Class::ApiMethod => self.method(f()),
+                Class::ApiIntegration => self.integration(f()),
+                Class::ApiRoute => self.route(f()),
+                Class::ApiStage => cx.no_effect(
+                    line,
+                    format!("{name}: APIs have no stages, and a change applies at once"),
+                ),
+                Class::Inert(why) | Class::Unsupported(why) => {
+                    cx.no_effect(line, format!("{name}: {why}"))
+                }
+            }
+        }
+        self.implied_apis();
+        self.finish_functions();
+        for resource in cx.resources.borrow_mut().iter_mut() {
+            cx.enter(&resource.id);
+            let policy = self
+                .resources
+                .get(&resource.id)
+                .and_then(|node| node.get("DeletionPolicy"));
+            let Some(policy) = policy.map(|policy| self.evaluate(policy)) else {
+                continue;
+            };
+            match policy.as_str() {
+                Some("Retain" | "RetainExceptOnCreate") => resource.retain = true,
+                Some("Delete") if resource.kind == Kind::Bucket => {
+                    cx.no_effect(policy.line, "DeletionPolicy: buckets are never deleted")
+                }
+                Some("Delete") => {}
+                _ => cx.refuse(policy.line, "DeletionPolicy must be Delete or Retain"),
+            }
+        }
+        cx.enter("Globals");
+        let types: BTreeSet<_> = self
+            .resources
+            .entries()
+            .filter_map(|(_, node)| node.get_str("Type"))
+            .collect();
+        for (section, node) in self.globals.entries() {
+            let is_implied = api::IMPLIED
+                .iter()
+                .any(|(id, kind)| *kind == section && self.implied.contains_key(*id));
+            if !is_implied && !types.contains(&*format!("AWS::Serverless::{section}")) {
+                cx.no_effect(
+                    node.line,
+                    format!("{section:.100}: the template has no resource of this type"),
+                );
+            }
+        }
+    }
+
+    fn output(&self, name: &str, node: &Node) -> Option<(String, Node)> {
+        self.cx.enter(name);
+        if !self.is_enabled(node) {
+            return None;
+        }
+        let mut f = Fields::of(self.cx, "", node);
+        let _ = (f.node("Condition"), f.node("Description"));
+        f.ignore(
+            &["Export"],
+            "stacks share no values; pass it to another stack with --input",
+        );
+        f.require("Value");
+        let value = self.evaluate(&f.node("Value"));
+        let local = value
+            .as_str()
+            .map(|text| Node::text(value.line, self.localized(value.line, text)));
+        Some((name.to_owned(), local.unwrap_or(value)))
+    }
+}

@@ -1,0 +1,259 @@
+//! Typed access to a map of properties. A property that nobody takes is refused.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use super::context::{Context, is_unknown};
+use super::tree::{Map, Node};
+
+pub(super) struct Fields<'a> {
+    cx: &'a Context,
+    subject: Rc<str>,
+    /// Empty, or with a dot at the end.
+    path: String,
+    pub(super) line: usize,
+    map: Map,
+}
+
+impl Drop for Fields<'_> {
+    fn drop(&mut self) {
+        let subject = self.cx.subject();
+        self.cx.enter(&self.subject);
+        for (key, value) in self.map.iter().filter(|(_, value)| !value.is_null()) {
+            let path = &self.path;
+            self.cx.refuse(value.line, format!("{path}{key:.100} is unknown or not supported here; check its spelling and indentation, or remove it"));
+        }
+        self.cx.enter(&subject);
+    }
+}
+
+/// MiB, from a number of MiB, TOSCA's `2 GB` or `2 GiB`, or `2g`, which is binary.
+pub(super) fn mib(text: &str) -> Option<f64> {
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let bytes = match unit.trim().to_ascii_lowercase().as_str() {
+        "b" => 1.0,
+        "kb" => 1e3,
+        "mb" => 1e6,
+        "gb" => 1e9,
+        "tb" => 1e12,
+        "k" | "kib" => 1024.0,
+        "" | "m" | "mib" => 1024_f64.powi(2),
+        "g" | "gib" => 1024_f64.powi(3),
+        "t" | "tib" => 1024_f64.powi(4),
+        _ => return None,
+    };
+    Some(number_in(number)? * bytes / 1024_f64.powi(2))
+}
+
+fn number_in(text: &str) -> Option<f64> {
+    text.trim()
+        .parse()
+        .ok()
+        .filter(|n: &f64| (0.0..1e15).contains(n))
+}
+
+fn whole_in(number: f64) -> Option<u32> {
+    number.to_string().parse().ok()
+}
+
+impl<'a> Fields<'a> {
+    /// `path` names the map in messages. Null is an empty map.
+    pub(super) fn of(cx: &'a Context, path: &str, node: &Node) -> Self {
+        if node.as_map().is_none() && !node.is_null() && !is_unknown(node) {
+            let what = if path.is_empty() { "this" } else { path };
+            cx.refuse(
+                node.line,
+                format!("{what} must be a map of names and values"),
+            );
+        }
+        let path = if path.is_empty() {
+            String::new()
+        } else {
+            format!("{path}.")
+        };
+        let map = node.as_map().cloned().unwrap_or_default();
+        Self {
+            cx,
+            subject: cx.subject(),
+            path,
+            line: node.line,
+            map,
+        }
+    }
+
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.map.get(key).is_some_and(|value| !value.is_null())
+    }
+
+    /// The line of a property, or else of the map.
+    pub(super) fn line_of(&self, key: &str) -> usize {
+        self.map.get(key).map_or(self.line, |value| value.line)
+    }
+
+    /// Null if it is absent.
+    pub(super) fn node(&mut self, key: &str) -> Node {
+        let empty = Node::default().at(self.line_of(key));
+        self.map
+            .get_mut(key)
+            .map(|value| std::mem::replace(value, empty.clone()))
+            .unwrap_or(empty)
+    }
+
+    pub(super) fn take(&mut self, key: &str) -> Option<Node> {
+        Some(self.node(key)).filter(|value| !value.is_null())
+    }
+
+    /// Takes all that are left.
+    pub(super) fn rest(&mut self) -> Map {
+        let mut rest = std::mem::take(&mut self.map);
+        rest.retain(|_, value| !value.is_null());
+        rest
+    }
+
+    pub(super) fn nested(&mut self, key: &str) -> Self {
+        Self::of(self.cx, &format!("{}{key}", self.path), &self.node(key))
+    }
+
+    fn convert<T>(
+        &self,
+        key: &str,
+        node: &Node,
+        wanted: &str,
+        read: impl FnOnce(&Node) -> Option<T>,
+    ) -> Option<T> {
+        let value = read(node);
+        if value.is_none() && !is_unknown(node) {
+            let given = node.as_str().map_or_else(
+                || "a list or map".to_owned(),
+                |text| format!("\"{text:.100}\""),
+            );
+            self.cx.refuse(
+                node.line,
+                format!("{}{key} is {given}; use {wanted}", self.path),
+            );
+        }
+        value
+    }
+
+    fn typed<T>(
+        &mut self,
+        key: &str,
+        wanted: &str,
+        read: impl FnOnce(&Node) -> Option<T>,
+    ) -> Option<T> {
+        let node = self.take(key)?;
+        self.convert(key, &node, wanted, read)
+    }
+
+    pub(super) fn text(&mut self, key: &str) -> Option<String> {
+        self.typed(key, "a text", |node| node.as_str().map(str::to_owned))
+    }
+
+    pub(super) fn require(&self, key: &str) {
+        if !self.has(key) {
+            self.cx
+                .refuse(self.line, format!("{}{key} is missing; add it", self.path));
+        }
+    }
+
+    pub(super) fn required(&mut self, key: &str) -> Option<String> {
+        self.require(key);
+        self.text(key)
+    }
+
+    pub(super) fn flag(&mut self, key: &str) -> Option<bool> {
+        self.typed(key, "true or false", Node::as_flag)
+    }
+
+    pub(super) fn number(&mut self, key: &str) -> Option<f64> {
+        self.typed(key, "a number, 0 or more", |node| number_in(node.as_str()?))
+    }
+
+    pub(super) fn whole(&mut self, key: &str) -> Option<u32> {
+        self.typed(key, "a whole number, 0 or more", |node| {
+            whole_in(number_in(node.as_str()?)?)
+        })
+    }
+
+    /// Whole MiB, rounded up.
+    pub(super) fn size(&mut self, key: &str) -> Option<u32> {
+        self.typed(key, "a size such as 512 MiB or 2 GB", |node| {
+            whole_in(mib(node.as_str()?)?.ceil())
+        })
+    }
+
+    /// A list of texts, or a single one.
+    pub(super) fn texts(&mut self, key: &str) -> Vec<String> {
+        let (node, read) = (self.node(key), |node: &Node| {
+            node.as_str().map(str::to_owned)
+        });
+        node.items()
+            .iter()
+            .filter_map(|item| self.convert(key, item, "a list of texts", read))
+            .collect()
+    }
+
+    /// A map of texts. Numbers and booleans keep their spelling.
+    pub(super) fn pairs(&mut self, key: &str) -> BTreeMap<String, String> {
+        let mut inner = self.nested(key);
+        let names: Vec<_> = inner.map.keys().cloned().collect();
+        names
+            .iter()
+            .filter_map(|name| Some((name.to_string(), inner.text(name)?)))
+            .collect()
+    }
+
+    /// Refuses any other value than these.
+    pub(super) fn one_of(&mut self, key: &str, allowed: &[&'static str]) -> Option<&'static str> {
+        let find = |node: &Node| {
+            allowed.iter().copied().find(|it| {
+                node.as_str()
+                    .is_some_and(|text| text.eq_ignore_ascii_case(it))
+            })
+        };
+        self.typed(
+            key,
+            &format!(
+                "{}, because nothing else is supported",
+                allowed.join(" or ")
+            ),
+            find,
+        )
+    }
+
+    /// Reports these properties as without effect.
+    pub(super) fn ignore(&mut self, keys: &[&str], why: &str) {
+        let mut given: Vec<_> = keys
+            .iter()
+            .filter_map(|key| Some((self.take(key)?.line, *key)))
+            .collect();
+        given.sort_unstable();
+        let names: Vec<_> = given
+            .iter()
+            .map(|(_, key)| format!("{}{key:.100}", self.path))
+            .collect();
+        if let Some((line, _)) = given.first() {
+            self.cx
+                .no_effect(*line, format!("{}: {why}", names.join(", ")));
+        }
+    }
+
+    pub(super) fn ignore_rest(&mut self, why: &str) {
+        let keys: Vec<_> = self.map.keys().cloned().collect();
+        self.ignore(&keys.iter().map(|key| &**key).collect::<Vec<_>>(), why);
+    }
+
+    /// Refuses these properties with a reason, unless they are empty or false.
+    pub(super) fn reject(&mut self, keys: &[&str], why: &str) {
+        for key in keys {
+            let value = self.node(key);
+            let is_empty = value.items().is_empty() || value.as_map().is_some_and(Map::is_empty);
+            if !is_empty && value.as_flag() != Some(false) {
+                self.cx.refuse(
+                    value.line,
+                    format!("{}{key} is not supported: {why}", self.path),
+                );
+            }
+        }
+    }
+}

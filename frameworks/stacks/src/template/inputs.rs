@@ -1,0 +1,245 @@
+//! The values of a template's inputs: given, default or missing, and checked.
+
+use std::collections::BTreeMap;
+
+use super::Severity;
+use super::context::Context;
+use super::fields::mib;
+use super::tree::{self, Node};
+use crate::placeholder::Placeholder;
+
+/// The values that the user gave.
+#[derive(Clone, Default)]
+pub struct Inputs(BTreeMap<String, Node>);
+
+impl std::fmt::Debug for Inputs {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.0.keys()).finish()
+    }
+}
+
+impl Inputs {
+    /// Sets one input. A list or a map is written in YAML.
+    pub fn set(&mut self, name: &str, value: &str) {
+        self.0.insert(name.to_owned(), Node::text(0, value));
+    }
+
+    /// Adds those of a file: a map, or CloudFormation's list of `ParameterKey` and `ParameterValue`.
+    ///
+    /// # Errors
+    /// What is wrong with the file, without any of its values.
+    pub fn read(&mut self, text: &str) -> Result<(), String> {
+        let at_line = |(line, text)| format!("line {line}: {text}");
+        let (root, warnings) = tree::parse(text).map_err(at_line)?;
+        warnings.into_iter().map(at_line).try_for_each(Err)?;
+        if root.as_map().is_some() {
+            self.0.extend(
+                root.entries()
+                    .map(|(name, value)| (name.to_owned(), value.clone())),
+            );
+            return Ok(());
+        }
+        for item in root.items() {
+            let pair = item.get_str("ParameterKey").zip(item.get("ParameterValue"));
+            let wrong = || at_line((item.line, "write each input as `NAME: VALUE`".to_owned()));
+            let (name, value) = pair.ok_or_else(wrong)?;
+            self.0.insert(name.to_owned(), value.clone());
+        }
+        Ok(())
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+        self.0.keys()
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Type {
+    Text,
+    Whole,
+    Number,
+    Flag,
+    Size,
+    /// CloudFormation's list: texts with commas between them.
+    Commas,
+    /// A list, a map or a data type.
+    Structure,
+}
+
+/// A constraint, by TOSCA's name, and its argument.
+pub(super) type Rule = (String, Node);
+
+pub(super) struct Input<'a> {
+    pub(super) name: &'a str,
+    pub(super) line: usize,
+    pub(super) kind: Type,
+    pub(super) default: Option<Node>,
+    pub(super) is_required: bool,
+    pub(super) is_secret: bool,
+    pub(super) rules: Vec<Rule>,
+}
+
+impl Context {
+    /// What the user gave for this name.
+    pub(super) fn given(&self, name: &str) -> Option<Node> {
+        self.asked.borrow_mut().insert(name.to_owned());
+        let value = self.settings.inputs.0.get(name)?;
+        if let Some(why) = value.as_str().and_then(crate::placeholder::reserved) {
+            return Some(self.invalid(0, why));
+        }
+        Some(value).filter(|value| !value.is_null()).cloned()
+    }
+}
+
+impl Input<'_> {
+    pub(super) fn value(&self, cx: &Context) -> Node {
+        let (name, line) = (self.name, self.line);
+        let given = cx.given(name);
+        let is_given = given.is_some();
+        let Some(raw) = given.or_else(|| self.default.clone()) else {
+            if !self.is_required {
+                return Node::default();
+            }
+            cx.has_missing_inputs.set(true);
+            cx.report(
+                Severity::Missing,
+                line,
+                format!("this input has no default; pass --input {name}=VALUE"),
+            );
+            return Node::text(line, Placeholder::Input(name).to_string());
+        };
+        let shown = match raw.as_str() {
+            Some(text) if !self.is_secret => format!("the value \"{text:.100}\""),
+            _ => "the value".to_owned(),
+        };
+        let value = match self.typed(&raw) {
+            Ok(value) => value,
+            Err(wanted) => {
+                return cx.invalid(
+                    line,
+                    format!("{shown} is not {wanted}; pass --input {name}=VALUE"),
+                );
+            }
+        };
+        for (rule, argument) in &self.rules {
+            let items = if self.kind == Type::Commas {
+                value.items()
+            } else {
+                std::slice::from_ref(&value)
+            };
+            match satisfies(items, rule, argument) {
+                Some(true) => {}
+                Some(false) => {
+                    // A default is often a reminder to pass a value.
+                    let severity = if is_given {
+                        Severity::Refused
+                    } else {
+                        Severity::Missing
+                    };
+                    let allowed = if self.is_secret {
+                        String::new()
+                    } else {
+                        format!(" {}", argument.json())
+                    };
+                    cx.report(
+                        severity,
+                        line,
+                        format!("{shown} violates {rule}{allowed}; pass --input {name}=VALUE"),
+                    );
+                }
+                None => cx.no_effect(
+                    argument.line,
+                    format!("the constraint {rule} cannot be checked"),
+                ),
+            }
+        }
+        if self.is_secret {
+            cx.seal(name, &value)
+        } else {
+            value
+        }
+    }
+
+    fn typed(&self, raw: &Node) -> Result<Node, &'static str> {
+        let line = self.line;
+        let checked = |is_valid: fn(&str) -> bool| {
+            raw.as_str()
+                .map(str::trim)
+                .filter(|text| is_valid(text))
+                .map(|text| Node::plain(line, text))
+        };
+        match (self.kind, raw.as_str()) {
+            (Type::Text, text) => text.map(|text| Node::text(line, text)).ok_or("a text"),
+            (Type::Whole, _) => checked(|text| text.parse::<i64>().is_ok()).ok_or("a whole number"),
+            (Type::Number, _) => {
+                checked(|text| text.parse().is_ok_and(f64::is_finite)).ok_or("a number")
+            }
+            (Type::Size, _) => checked(|text| mib(text).is_some()).ok_or("a size such as 2 GB"),
+            (Type::Flag, _) => raw
+                .as_flag()
+                .map(|flag| Node::plain(line, flag))
+                .ok_or("true or false"),
+            (Type::Commas, Some(text)) => Ok(Node::list(
+                line,
+                text.split(',').map(|item| Node::text(line, item.trim())),
+            )),
+            (Type::Structure, Some(text)) if text.trim_start().starts_with(['[', '{']) => {
+                tree::parse(text)
+                    .map(|(root, _)| root)
+                    .map_err(|_| "valid YAML")
+            }
+            (Type::Commas | Type::Structure, _) => Ok(raw.clone()),
+        }
+    }
+}
+
+/// Whether all values satisfy a rule; `None` if that cannot be told.
+fn satisfies(values: &[Node], rule: &str, argument: &Node) -> Option<bool> {
+    let amount = |node: &Node| {
+        node.as_str()
+            .and_then(|text| text.parse().ok().or_else(|| mib(text)))
+    };
+    let same = |a: &Node, b: &Node| {
+        let is_typed = matches!(a.content, tree::Content::Plain(_));
+        a.json() == b.json()
+            || (a.as_str().is_some() && a.as_str() == b.as_str())
+            || (is_typed && amount(a).is_some() && amount(a) == amount(b))
+            || (is_typed && a.as_flag().is_some() && a.as_flag() == b.as_flag())
+    };
+    let pattern = match rule {
+        "pattern" => Some(regex::Regex::new(&format!("^(?:{})$", argument.as_str()?)).ok()?),
+        _ => None,
+    };
+    // Bounds the comparisons of a long list with a long list.
+    if values.len().saturating_mul(argument.weight) > 1 << 24 {
+        return None;
+    }
+    let one = |value: &Node| {
+        let len = value.as_str().map_or_else(
+            || {
+                value
+                    .as_map()
+                    .map_or_else(|| value.items().len(), tree::Map::len)
+            },
+            |text| text.chars().count(),
+        );
+        let bound = || argument.as_str()?.parse::<usize>().ok();
+        Some(match (rule, argument.items()) {
+            ("valid_values" | "equal", allowed) => allowed.iter().any(|other| same(value, other)),
+            ("greater_than", _) => amount(value)? > amount(argument)?,
+            ("greater_or_equal", _) => amount(value)? >= amount(argument)?,
+            ("less_than", _) => amount(value)? < amount(argument)?,
+            ("less_or_equal", _) => amount(value)? <= amount(argument)?,
+            ("in_range", [least, most]) => {
+                (amount(least)?..=amount(most).unwrap_or(f64::MAX)).contains(&amount(value)?)
+            }
+            ("length", _) => len == bound()?,
+            ("min_length", _) => len >= bound()?,
+            ("max_length", _) => len <= bound()?,
+            _ => pattern.as_ref()?.is_match(value.as_str()?),
+        })
+    };
+    values
+        .iter()
+        .try_fold(true, |all, value| Some(all && one(value)?))
+}

@@ -1,0 +1,303 @@
+//! From a template to a [`Stack`], with a finding for everything that is not simply created.
+//!
+//! - `tree`: YAML and JSON with lines. `fields`: typed properties. `inputs`: their values.
+//! - `cloudformation`, `tosca`: the two readers. `native`: the types that both offer.
+//! - `context`: what the readers collect. `order`: dependencies. [`code`]: local files.
+
+mod cloudformation;
+pub mod code;
+mod context;
+mod fields;
+mod inputs;
+mod native;
+mod order;
+mod tosca;
+mod tree;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use serde::Serialize;
+
+use self::context::Context;
+pub use self::inputs::Inputs;
+use self::tree::Node;
+use crate::placeholder::{self, Placeholder, Values};
+use crate::{Resource, Stack, StackName};
+
+/// The largest template or inputs file.
+pub const TEXT_LEN_MAX: usize = 4 << 20;
+const RESOURCES_MAX: usize = 5000;
+/// One definition must fit a value of the store.
+const SPEC_LEN_MAX: usize = 512 << 10;
+/// A revision is written in one commit, and all stacks share one namespace.
+const STACK_LEN_MAX: usize = 4 << 20;
+const OUTPUTS_LEN_MAX: usize = 128 << 10;
+/// Each is read with its own request.
+const SECRETS_MAX: usize = 100;
+
+/// What a reader needs beside the text.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// The stack's name.
+    pub stack: StackName,
+    /// Where relative paths start.
+    pub directory: PathBuf,
+    /// The values that the user gave.
+    pub inputs: Inputs,
+    /// Only a secured cluster has teams.
+    pub is_secured: bool,
+    /// The provider of the pools that TOSCA's worker nodes become.
+    pub pool_provider: String,
+    /// Its options.
+    pub pool_options: BTreeMap<String, String>,
+    /// Where buckets are.
+    pub s3: Option<S3>,
+}
+
+/// An S3 server.
+#[derive(Clone)]
+pub struct S3 {
+    /// Its address.
+    pub url: String,
+    /// The access key's id.
+    pub key_id: String,
+    /// Its secret.
+    pub secret: String,
+}
+
+impl std::fmt::Debug for S3 {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.url)
+    }
+}
+
+/// What a finding means for the plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// The template cannot be planned.
+    Refused,
+    /// An input needs a value.
+    Missing,
+    /// The template can be planned, but not applied.
+    Blocked,
+    /// The cluster already has this.
+    Provided,
+    /// This is accepted and does nothing.
+    NoEffect,
+    /// This works, but not quite as elsewhere.
+    Note,
+}
+
+/// Something to tell about one place of a template.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Finding {
+    /// Counted from 1; 0 if it has no place.
+    pub line: usize,
+    /// The resource, input or output; empty for the whole template.
+    pub subject: String,
+    /// What it means.
+    pub severity: Severity,
+    /// One sentence.
+    pub text: String,
+}
+
+impl std::fmt::Display for Finding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.line > 0 {
+            write!(f, "line {}: ", self.line)?;
+        }
+        if !self.subject.is_empty() {
+            write!(f, "{}: ", self.subject)?;
+        }
+        f.write_str(&self.text)
+    }
+}
+
+/// A template that can be planned.
+#[derive(Debug)]
+pub struct Template {
+    /// What it asks for.
+    pub stack: Stack,
+    /// By line. None is a refusal.
+    pub findings: Vec<Finding>,
+    /// The line of each resource.
+    pub lines: BTreeMap<String, usize>,
+    /// The given values, and the template's secrets.
+    pub values: Values,
+    /// The parts of each function's code, by its hash.
+    pub code: BTreeMap<String, Vec<code::Part>>,
+}
+
+/// A description and outputs.
+type Front = (Option<String>, Vec<(String, Node)>);
+
+/// Reads a template of either dialect. `values` has the secrets of earlier applies.
+///
+/// # Errors
+/// All refusals and missing inputs, by line.
+pub fn read(text: &str, settings: Settings, values: Values) -> Result<Template, Vec<Finding>> {
+    let cx = Context::new(settings, values);
+    let (description, outputs) = document(&cx, text).unwrap_or_default();
+    order::assign(&cx);
+    let mut resources = cx.resources.take();
+    resources.sort_by(|a, b| (a.kind, &a.name).cmp(&(b.kind, &b.name)));
+    check(&cx, &resources);
+    let outputs = printed(&cx, outputs);
+    let mut findings: Vec<_> = cx.findings.take().into_iter().collect();
+    if findings
+        .iter()
+        .any(|finding| finding.severity == Severity::Refused)
+    {
+        findings.retain(|finding| finding.severity <= Severity::Missing);
+        return Err(findings);
+    }
+    let description = format!("{:.1000}", description.unwrap_or_default().trim());
+    let archives = cx.archives.take().into_iter();
+    Ok(Template {
+        stack: Stack {
+            description,
+            resources,
+            outputs,
+        },
+        findings,
+        lines: cx.lines.take(),
+        values: cx.values.take(),
+        code: archives
+            .filter_map(|(parts, hash)| Some((hash.ok()?, parts)))
+            .collect(),
+    })
+}
+
+fn document(cx: &Context, text: &str) -> Option<Front> {
+    let (root, warnings) = tree::parse(text)
+        .map_err(|(line, why)| cx.refuse(line, why))
+        .ok()?;
+    warnings
+        .into_iter()
+        .for_each(|(line, text)| cx.note(line, text));
+    let has = |key: &str| root.as_map().and_then(|map| map.get(key));
+    let front = if let Some(version) = has("heat_template_version") {
+        cx.refuse(version.line, "this is a Heat template, whose resources are OpenStack's servers, networks and volumes. Allotment provisions no virtual machines: describe workloads in TOSCA or CloudFormation, and get machines from a pool with the provider openstack");
+        return None;
+    } else if has("tosca_definitions_version")
+        .or_else(|| has("topology_template"))
+        .is_some()
+    {
+        tosca::read(cx, &root)
+    } else if has("Resources")
+        .or_else(|| has("AWSTemplateFormatVersion"))
+        .is_some()
+    {
+        cloudformation::read(cx, &root)
+    } else {
+        cx.refuse(root.line, "this is not a template; TOSCA needs `tosca_definitions_version`, and CloudFormation needs `Resources`");
+        return None;
+    };
+    cx.enter("");
+    let asked = cx.asked.borrow();
+    for name in cx
+        .settings
+        .inputs
+        .names()
+        .filter(|name| !asked.contains(*name))
+    {
+        let known: Vec<&str> = asked.iter().map(String::as_str).collect();
+        let known = if known.is_empty() {
+            "none".to_owned()
+        } else {
+            known.join(", ")
+        };
+        cx.refuse(
+            0,
+            format!("the template has no input {name:.100}; it has {known}"),
+        );
+    }
+    Some(front)
+}
+
+/// The limits of the store, and names, routes and ports that are used twice.
+fn check(cx: &Context, resources: &[Resource]) {
+    let (lines, values) = (cx.lines.borrow(), cx.values.borrow());
+    let refuse = |resource: &Resource, text: String| {
+        cx.enter(&resource.id);
+        cx.refuse(lines.get(&resource.id).copied().unwrap_or(0), text);
+    };
+    for pair in resources
+        .windows(2)
+        .filter(|pair| pair[0].key() == pair[1].key())
+    {
+        let Resource { id, kind, name, .. } = &pair[0];
+        refuse(
+            &pair[1],
+            format!("{id} is also the {kind} {name}; give one of them another name"),
+        );
+    }
+    let (path, mut secrets, mut total) = (cx.settings.stack.secrets_path(), BTreeSet::new(), 0);
+    let mut claimed = BTreeMap::new();
+    for resource in resources {
+        for claim in resource.claims() {
+            let other = claimed.insert(claim.clone(), &resource.id);
+            if let Some(other) = other.filter(|_| !cx.has_missing_inputs.get()) {
+                refuse(
+                    resource,
+                    format!("{other} also has {claim}; change one of them"),
+                );
+            }
+        }
+        let inserted = placeholder::all(&resource.spec)
+            .into_iter()
+            .filter_map(|it| values.get(it));
+        let len = resource.spec.to_string().len() + inserted.map(str::len).sum::<usize>();
+        if len > SPEC_LEN_MAX || resource.name.len() > 512 {
+            refuse(
+                resource,
+                format!(
+                    "the definition has {len} bytes, and the limits are {SPEC_LEN_MAX}, and 512 for its name; move large values to files"
+                ),
+            );
+        }
+        total += len;
+        secrets.extend(resource.secrets(&path));
+    }
+    cx.enter("");
+    for (what, n, limit) in [
+        ("resources", resources.len(), RESOURCES_MAX),
+        ("bytes of definitions", total, STACK_LEN_MAX),
+        ("secret values", secrets.len(), SECRETS_MAX),
+    ] {
+        if n > limit {
+            cx.refuse(
+                0,
+                format!("the stack has {n} {what}, and the limit is {limit}; split it"),
+            );
+        }
+    }
+}
+
+/// Outputs as text, without their secrets.
+fn printed(cx: &Context, outputs: Vec<(String, Node)>) -> BTreeMap<String, String> {
+    let hide = |found: Placeholder<'_>| {
+        matches!(found, Placeholder::Secret(_)).then(|| "(secret)".to_owned())
+    };
+    let text = |node: &Node| match node.as_str() {
+        Some(text) => placeholder::replace(text, hide),
+        None if node.is_null() => String::new(),
+        None => placeholder::replace(&node.json().to_string(), hide),
+    };
+    let outputs: BTreeMap<_, _> = outputs
+        .into_iter()
+        .map(|(name, node)| (name, text(&node)))
+        .collect();
+    let len = serde_json::to_vec(&outputs).map_or(0, |bytes| bytes.len());
+    if len > OUTPUTS_LEN_MAX {
+        cx.refuse(
+            0,
+            format!(
+                "the outputs have {len} bytes, and the limit is {OUTPUTS_LEN_MAX}; remove some"
+            ),
+        );
+    }
+    outputs
+}

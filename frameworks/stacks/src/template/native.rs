@@ -1,0 +1,462 @@
+//! Allotment's own resource types, which both dialects offer. The readers also use them to
+//! create what their foreign types stand for.
+
+use allotment_framework_sdk::Role;
+
+use allotment_functions::definition::{self, Definition};
+use allotment_pools::core::{self as pools, Spec};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::code::{self, Part};
+use super::context::Context;
+use super::fields::Fields;
+use super::tree::{Content, Node};
+use crate::name::slug;
+use crate::placeholder::{self, Placeholder};
+use crate::resource::parse_app;
+use crate::{Job, Kind, OWNER_LABEL, Quota, Team};
+
+const SUBMIT_LEN_MAX: usize = 256 * 1024;
+
+/// The kind that ends a type's name, as in `Allot::App` and `allot.nodes.App`.
+pub(super) fn kind(name: &str) -> Option<Kind> {
+    let all = [
+        Kind::Team,
+        Kind::Quota,
+        Kind::Pool,
+        Kind::Bucket,
+        Kind::App,
+        Kind::Function,
+        Kind::Job,
+    ];
+    all.into_iter().find(|kind| format!("{kind:?}") == name)
+}
+
+/// The property that sets a resource's name in the cluster.
+pub(super) const fn name_key(kind: Kind) -> &'static str {
+    match kind {
+        Kind::App => "id",
+        Kind::Quota => "role",
+        _ => "name",
+    }
+}
+
+/// A resource's name in the cluster: the given one, or one made of the stack's name and its id.
+pub(super) fn name(cx: &Context, kind: Kind, id: &str, given: Option<&Node>) -> String {
+    let stack = &cx.settings.stack;
+    let line = given.map_or(0, |node| node.line);
+    let given = given.filter(|node| !node.is_null()).and_then(|node| {
+        let text = node
+            .as_str()
+            .filter(|text| placeholder::within(text).next().is_none());
+        if text.is_none() && !node.as_str().is_some_and(placeholder::is_missing) {
+            cx.refuse(
+                line,
+                "a name must be a text that is neither secret nor known only after apply",
+            );
+        }
+        text
+    });
+    match (kind, given) {
+        (Kind::App, Some(path)) if path.starts_with('/') => path.trim_end_matches('/').to_owned(),
+        (Kind::App, Some(path)) => format!("/{stack}/{}", path.trim_end_matches('/')),
+        (Kind::App, None) => format!("/{stack}/{}", slug(id)),
+        (Kind::Job, given) => format!("{stack}/{}", given.unwrap_or(id)),
+        (_, Some(name)) => name.to_owned(),
+        (Kind::Team | Kind::Quota, None) => slug(id),
+        (Kind::Pool, None) => stack.derive(&slug(id), 32),
+        (Kind::Bucket, None) => stack.derive(&slug(id), 63),
+        (Kind::Function, None) => stack.derive(id, 64),
+    }
+}
+
+/// The base URL of an HTTP API of the functions framework.
+pub(super) fn url(api: &str) -> String {
+    format!("{}/http/{api}", Placeholder::Fact(placeholder::FUNCTIONS))
+}
+
+/// An attribute of a resource with this name. Their spelling is free, as the dialects differ.
+pub(super) fn attribute(kind: Kind, name: &str, attribute: &str) -> Option<String> {
+    Some(match (kind, attribute.to_ascii_lowercase().as_str()) {
+        (_, "name") => name.to_owned(),
+        (Kind::App, "host") => {
+            let labels = name.rsplit('/').filter(|it| !it.is_empty());
+            let labels: Vec<_> = labels.map(|it| it.replace('.', "_")).collect();
+            format!("{}.services.allot", labels.join("."))
+        }
+        (Kind::App, "address") => Placeholder::Fact(placeholder::AGENT).to_string(),
+        (Kind::Pool, "address") => {
+            Placeholder::Fact(&format!("{}{name}", placeholder::POOL)).to_string()
+        }
+        (Kind::Function, "arn") => definition::arn(name),
+        (Kind::Function, "url") => format!("{}/", url(name)),
+        (Kind::Bucket, "arn") => format!("arn:aws:s3:::{name}"),
+        _ => return None,
+    })
+}
+
+/// Creates the resource that is being read, from its evaluated properties.
+pub(super) fn read(cx: &Context, kind: Kind, properties: &Node) {
+    let mut f = Fields::of(cx, "", properties);
+    let (line, given) = (f.line, f.take(name_key(kind)));
+    let name = name(cx, kind, &cx.subject(), given.as_ref());
+    match kind {
+        Kind::Team => team(cx, name, f),
+        Kind::Quota => {
+            if !quota(cx, name, &mut f) {
+                cx.no_effect(line, "the quota sets no limit, guarantee or weight");
+            }
+        }
+        Kind::Pool => {
+            let options = f.pairs("options");
+            let spec = typed(cx, &mut f).map(|spec| Spec { options, ..spec });
+            spec.into_iter()
+                .for_each(|spec| pool(cx, line, name.clone(), &spec));
+        }
+        Kind::Bucket => bucket(cx, line, name),
+        Kind::App => {
+            let (labels, env) = (f.pairs("labels"), f.node("env").with_children(as_text));
+            let args = f.take("args").map(|args| args.with_children(as_text));
+            let mem = f.size("mem");
+            let mut spec = with_booleans(&Node::map(line, f.rest())).json();
+            (spec["labels"], spec["env"], spec["mem"]) = (json!(labels), env.json(), json!(mem));
+            spec["args"] = args.unwrap_or_default().json();
+            app(cx, line, name, spec);
+        }
+        Kind::Function => {
+            let (environment, tags) = (f.pairs("environment"), f.pairs("tags"));
+            f.require("code");
+            let source = f.node("code");
+            let code = match source.as_str() {
+                _ if source.get("image").is_some() => source.json(),
+                place => {
+                    let path = cx.local(source.line, place.unwrap_or("?"));
+                    json!({"zip": cx.hash(source.line, path.map(|path| vec![Part::Path(path)]))})
+                }
+            };
+            let code = serde_json::from_value(code)
+                .map_err(|error| cx.refuse(source.line, format!("code: {error}")));
+            if let (Some(rest), Ok(code)) = (typed(cx, &mut f), code) {
+                function(
+                    cx,
+                    line,
+                    name,
+                    Definition {
+                        code,
+                        environment,
+                        tags,
+                        ..rest
+                    },
+                );
+            }
+        }
+        Kind::Job => {
+            let spec = job(cx, &mut f);
+            cx.create(kind, name, json!(spec));
+        }
+    }
+}
+
+/// With `yes`, `no` and quoted words as booleans, in those of Marathon's fields that take one.
+fn with_booleans(node: &Node) -> Node {
+    const KEYS: [&str; 9] = [
+        "requirePorts",
+        "forcePullImage",
+        "privileged",
+        "extract",
+        "executable",
+        "cache",
+        "ignoreHttp1xx",
+        "preserveLastResponse",
+        "tty",
+    ];
+    let Some(map) = node.as_map() else {
+        return node.with_children(with_booleans);
+    };
+    let entries = map.iter().map(|(key, value)| match value.as_flag() {
+        Some(flag) if KEYS.contains(&&**key) => (key.clone(), Node::plain(value.line, flag)),
+        _ if matches!(&**key, "labels" | "options") => (key.clone(), value.with_children(as_text)),
+        _ => (key.clone(), with_booleans(value)),
+    });
+    Node::map(node.line, entries.collect())
+}
+
+pub(super) fn as_text(node: &Node) -> Node {
+    match &node.content {
+        Content::Plain(text) => Node::text(node.line, text),
+        _ => node.clone(),
+    }
+}
+
+fn lacks_input(spec: &Value) -> bool {
+    placeholder::all(spec)
+        .iter()
+        .any(|found| matches!(found, Placeholder::Input(_)))
+}
+
+/// The remaining properties as a framework's own type, with an error for each that does not fit.
+fn typed<T: DeserializeOwned>(cx: &Context, f: &mut Fields<'_>) -> Option<T> {
+    let (mut all, mut is_valid) = (serde_json::Map::new(), true);
+    for (key, node) in f.rest() {
+        // A parameter of CloudFormation is text even where a number or a boolean is meant.
+        let readings = [
+            Some(node.json()),
+            node.as_flag().map(Value::Bool),
+            node.as_str().map(|text| Node::plain(0, text).json()),
+            node.as_str().map(Value::from),
+        ];
+        let fits = |value: &Value| T::deserialize(&json!({ &*key: value })).is_ok();
+        let value = readings
+            .into_iter()
+            .flatten()
+            .find(fits)
+            .unwrap_or_else(|| node.json());
+        match T::deserialize(&json!({ &*key: value })) {
+            Ok(_) => drop(all.insert(key.to_string(), value)),
+            Err(_) if lacks_input(&value) => {}
+            Err(error) => {
+                cx.refuse(node.line, format!("{key}: {error}"));
+                is_valid = false;
+            }
+        }
+    }
+    serde_json::from_value(all.into()).ok().filter(|_| is_valid)
+}
+
+fn team(cx: &Context, name: String, mut f: Fields<'_>) {
+    let members = f
+        .has("members")
+        .then(|| f.texts("members").into_iter().collect());
+    let is_plain = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '-');
+    if !name.starts_with(|c: char| c.is_ascii_lowercase())
+        || !name.chars().all(is_plain)
+        || name.len() > 21
+    {
+        cx.refuse(f.line, format!("invalid team name \"{name:.100}\"; start with a letter, and use at most 21 lowercase letters, digits and hyphens"));
+    }
+    quota(cx, name.clone(), &mut f);
+    match cx.settings.is_secured {
+        true => cx.create(Kind::Team, name, json!(Team { members })),
+        false => cx.no_effect(
+            f.line,
+            "the team and its members: this cluster is not secured, so it has no users",
+        ),
+    }
+}
+
+/// Whether the properties set a quota or a weight.
+fn quota(cx: &Context, role: String, f: &mut Fields<'_>) -> bool {
+    let is_set = ["limit", "guarantee", "weight"]
+        .iter()
+        .any(|key| f.has(key));
+    let thousandths = |amount: f64| (amount * 1000.0).round() / 1000.0;
+    let [limit, guarantee] = ["limit", "guarantee"].map(|key| {
+        let node = f.node(key);
+        let mut amounts = Fields::of(cx, key, &node);
+        let read = node.entries().filter_map(|(name, _)| {
+            let amount = match name {
+                "mem" | "disk" => amounts.size(name)?.into(),
+                _ => amounts.number(name)?,
+            };
+            Some((name.to_owned(), thousandths(amount)))
+        });
+        read.collect()
+    });
+    let weight = f.number("weight").map_or(1.0, thousandths);
+    let mut quota = Quota {
+        limit,
+        guarantee,
+        weight,
+    };
+    quota.guarantee.retain(|_, amount| *amount > 0.0);
+    if let Err(error) = Role::parse(&role) {
+        cx.refuse(f.line, error.to_string());
+    }
+    if weight == 0.0 {
+        cx.refuse(f.line_of("weight"), "the weight is 0; use at least 0.001");
+    }
+    for (name, amount) in &quota.guarantee {
+        if let Some(limit) = quota.limit.get(name).filter(|limit| *limit < amount) {
+            cx.refuse(
+                f.line_of("guarantee"),
+                format!(
+                    "the guarantee of {name} is {amount}, and its limit is {limit}; raise the limit"
+                ),
+            );
+        }
+    }
+    if quota != Quota::default() {
+        cx.create(Kind::Quota, role, json!(quota));
+        return true;
+    }
+    is_set && cx.has_missing_inputs.get()
+}
+
+pub(super) fn pool(cx: &Context, line: usize, name: String, spec: &Spec) {
+    let valid = spec.validate().or_else(|why| {
+        if cx.has_missing_inputs.get() {
+            Ok(())
+        } else {
+            Err(why)
+        }
+    });
+    if let Err(why) = pools::check_name("pool", &name).and(valid) {
+        cx.refuse(line, why);
+    }
+    cx.create(Kind::Pool, name, json!(spec));
+}
+
+pub(super) fn bucket(cx: &Context, line: usize, name: String) {
+    let is_plain = |c| matches!(c, 'a'..='z' | '0'..='9' | '.' | '-');
+    if !(3..=63).contains(&name.len()) || !name.chars().all(is_plain) {
+        cx.refuse(line, format!("invalid bucket name \"{name:.100}\"; use 3 to 63 lowercase letters, digits, dots and hyphens"));
+    }
+    if cx.settings.s3.is_none() {
+        cx.block(line, "a bucket needs an S3 server; pass --s3 URL");
+    }
+    cx.create(
+        Kind::Bucket,
+        name,
+        json!({"server": cx.settings.s3.as_ref().map(|s3| &s3.url)}),
+    );
+}
+
+/// Takes Marathon's JSON, in which null means absent.
+pub(super) fn app(cx: &Context, line: usize, id: String, mut spec: Value) {
+    if let Some(fields) = spec.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    spec["id"] = json!(id);
+    spec["labels"][OWNER_LABEL] = json!(cx.settings.stack.to_string());
+    // A secret variable refers to the secret store, so that the app's versions do not hold it.
+    let mut secrets = Vec::new();
+    for value in spec
+        .get_mut("env")
+        .and_then(Value::as_object_mut)
+        .into_iter()
+        .flat_map(|env| env.values_mut())
+    {
+        let text = value.as_str().unwrap_or_default();
+        let found: Vec<_> = placeholder::within(text).collect();
+        let id = match found[..] {
+            [only @ Placeholder::Secret(id)] if only.to_string() == text => id.to_owned(),
+            [_, ..] if found.iter().all(|it| matches!(it, Placeholder::Secret(_))) => {
+                cx.secret_id(line, "derived", &cx.reveal(line, text))
+            }
+            _ => continue,
+        };
+        *value = json!({ "secret": id });
+        secrets.push(id);
+    }
+    for id in secrets {
+        if spec["secrets"].is_null() || spec["secrets"].is_object() {
+            spec["secrets"][&id] =
+                json!({"source": format!("{}/{id}", cx.settings.stack.secrets_path())});
+        }
+    }
+    match parse_app(&spec) {
+        Ok((_, warnings)) => {
+            for warning in warnings {
+                cx.no_effect(
+                    line,
+                    format!(
+                        "{}: {}",
+                        warning.path.trim_start_matches('/'),
+                        warning.message
+                    ),
+                );
+            }
+        }
+        Err(_) if lacks_input(&spec) => {}
+        Err(problems) => problems.iter().for_each(|problem| cx.refuse(line, problem)),
+    }
+    cx.create(Kind::App, id, spec);
+}
+
+pub(super) fn function(cx: &Context, line: usize, name: String, mut function: Definition) {
+    let stack = &cx.settings.stack;
+    function
+        .tags
+        .insert(OWNER_LABEL.to_owned(), stack.to_string());
+    function.role = function.role.or_else(|| stack.team().map(str::to_owned));
+    let spec = json!(function);
+    let valid = function
+        .validate()
+        .or_else(|why| if lacks_input(&spec) { Ok(()) } else { Err(why) });
+    if let Err(why) = definition::check_name(&name).and(valid) {
+        cx.refuse(line, why);
+    }
+    cx.create(Kind::Function, name, spec);
+}
+
+/// A command line for the shell.
+pub(super) fn shell(command: String) -> Vec<String> {
+    vec!["/bin/sh".to_owned(), "-c".to_owned(), command]
+}
+
+fn job(cx: &Context, f: &mut Fields<'_>) -> Job {
+    let line = f.line_of("submit_file");
+    if let Some(file) = f.text("submit_file") {
+        let text = cx
+            .local(line, &file)
+            .map(|path| code::read_text(&path, SUBMIT_LEN_MAX));
+        let text = text.and_then(|text| text.map_err(|why| cx.block(line, why)).ok());
+        return Job {
+            submit: Some(text.unwrap_or_default()),
+            ..Job::default()
+        };
+    }
+    if let Some(text) = f.text("submit") {
+        return Job {
+            submit: Some(text),
+            ..Job::default()
+        };
+    }
+    if !f.has("image") {
+        f.require("command");
+    }
+    let command = f.node("command");
+    let mut words = Fields::of(
+        cx,
+        "",
+        &Node::map(line, [("command".into(), command.clone())].into()),
+    );
+    let job = Job {
+        submit: None,
+        command: match command.as_str() {
+            Some(_) => words.text("command").map(shell).unwrap_or_default(),
+            None => words.texts("command"),
+        },
+        image: f.text("image"),
+        force_pull: f.flag("force_pull").unwrap_or(false),
+        cpus: f.number("cpus"),
+        mem: f.size("mem"),
+        gpus: f.whole("gpus"),
+        env: f.pairs("env"),
+        uris: f.texts("uris"),
+        retries: f.whole("retries"),
+        count: f.whole("count"),
+    };
+    check_job(cx, f.line, &job);
+    job
+}
+
+pub(super) fn check_job(cx: &Context, line: usize, job: &Job) {
+    if job.count == Some(0)
+        || job.mem == Some(0)
+        || job.cpus.is_some_and(|n| !(0.001..=1e6).contains(&n))
+    {
+        cx.refuse(
+            line,
+            "a job needs a count, memory and cores above 0, and at most a million cores",
+        );
+    }
+    let is_url = |uri: &&String| uri.contains("://") || placeholder::within(uri).next().is_some();
+    if let Some(uri) = job.uris.iter().find(|uri| !is_url(uri)) {
+        cx.refuse(
+            line,
+            format!("\"{uri:.100}\" in uris is not a URL; use one such as https://host/file"),
+        );
+    }
+}
