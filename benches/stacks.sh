@@ -19,7 +19,7 @@ for n in $(seq 500); do
   F$n:
     Type: AWS::Serverless::Function
     Properties: {Runtime: python3.11, Handler: index.h, InlineCode: 'h = lambda *_: $n',
-      Environment: {Variables: {PEER: !GetAtt A$n.Host}}, Events: {E: {Type: Api, Properties: {Path: /f$n, Method: get}}}}"
+      Environment: {Variables: {PEER: !GetAtt A$n.Host}}, Events: {E: {Type: Schedule, Properties: {Schedule: rate(1 day)}}}}"
 done >> large.yaml
 
 # Prints the median time of three runs of a command, and its peak memory.

@@ -184,7 +184,8 @@ async fn perform(
 async fn is_confirmed(plan: &Plan) -> bool {
     let mut steps = plan.steps.iter().filter(|step| step.kind != Kind::Job);
     if !steps.any(|step| matches!(step.action, Action::Delete | Action::Replace))
-        || !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal())
+        || !std::io::stdin().is_terminal()
+        || !std::io::stderr().is_terminal()
     {
         return true;
     }

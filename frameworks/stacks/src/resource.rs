@@ -11,7 +11,7 @@ use allotment_services::core::app::App;
 use allotment_services::core::parse;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::placeholder::{self, Placeholder};
 
@@ -261,7 +261,7 @@ impl Resource {
                 let what = image
                     .or_else(|| spec["cmd"].as_str())
                     .or_else(|| spec["args"][0].as_str());
-                let instances = spec.get("instances").cloned().unwrap_or(json!(1));
+                let instances = spec["instances"].as_u64().unwrap_or(1);
                 let published = spec["labels"]["ALLOT_PUBLISH"].as_str();
                 let published = published.map(|ports| format!("publishes {ports}"));
                 let runs = format!("{instances} × {}", first_line(what.unwrap_or_default()));

@@ -368,10 +368,12 @@ impl Planner<'_> {
         let other = record
             .filter(|it| it.resource.spec != resource.spec)
             .map(|it| diff::aligned(&it.resource, &live.spec));
-        let applied = other.as_ref().unwrap_or(if record.is_some() {
-            &wanted
-        } else {
-            &Value::Null
+        let applied = other.as_ref().unwrap_or_else(|| {
+            if record.is_some() {
+                &wanted
+            } else {
+                &Value::Null
+            }
         });
         let is_owned = self.owns(resource, record, live);
         let mut step = self.step(Action::Change, resource, "");

@@ -277,7 +277,13 @@ pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
     };
     for event in Parser::new_from_str_with_options(&with_quoted_hyphens(text), options) {
         let (event, span) = event.map_err(|error| {
-            let (place, what) = (error.marker(), error.info());
+            let (place, mut what) = (error.marker(), error.info().to_string());
+            if let Some(at) = text.lines().position(|line| line.contains('\u{a0}')) {
+                what += &format!(
+                    "; line {} has a no-break space, which YAML does not treat as a space",
+                    at + 1
+                );
+            }
             (
                 place.line(),
                 format!("invalid YAML or JSON in column {}: {what}", place.col() + 1),
