@@ -8,8 +8,8 @@ ip link set lo up
 python=${XDG_CACHE_HOME:-$HOME/.cache}/allotment/templates/bin/python
 work=$(mktemp -d)
 cd "$work"
-export XDG_CONFIG_HOME=$work XDG_DATA_HOME=$work AWS_DEFAULT_REGION=us-east-1 AWS_EC2_METADATA_DISABLED=true
-"$allot" local --agents 0 > log 2>&1 &
+export XDG_CONFIG_HOME=$work AWS_DEFAULT_REGION=us-east-1 AWS_EC2_METADATA_DISABLED=true
+"$allot" local --agents 0 --data "$work/data" > log 2>&1 &
 trap 'kill $!; wait; rm -rf "$work"' EXIT
 until "$allot" function list &> /dev/null; do kill -0 $!; sleep 0.2; done
 
