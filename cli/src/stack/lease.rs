@@ -29,7 +29,7 @@ pub(super) struct Lease {
     renewed: Cell<Instant>,
 }
 
-/// The lease of a stack, if somebody holds it.
+/// The lease of a stack, if a command holds it.
 pub(super) async fn holder(store: &Store, key: &str) -> Result<Option<Entry>, StoreError> {
     Ok(store
         .list(key)

@@ -9,7 +9,7 @@ use crate::placeholder::{self, Placeholder, Values};
 use crate::resource::parse_app;
 use crate::{Kind, Resource};
 
-/// The fields whose live values may be somebody's passwords.
+/// The fields whose live values may be passwords.
 const PRIVATE: [&str; 4] = ["env", "environment", "options", "agent_flags"];
 
 /// One value that differs. Neither side has a secret.

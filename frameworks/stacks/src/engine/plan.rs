@@ -220,7 +220,7 @@ impl Planner<'_> {
     fn owns(&self, resource: &Resource, record: Option<&Record>, live: &Observed) -> bool {
         match (resource.kind, record) {
             (Kind::App | Kind::Function, _) => live.owner == Some(self.state.name.to_string()),
-            // Somebody else may have taken the name after the intent was written.
+            // Another user may have taken the name after the intent was written.
             (Kind::Pool, Some(record)) if record.phase == Phase::Creating => {
                 live.spec == self.values.resolve(&record.resource.spec)
             }

@@ -504,7 +504,9 @@ impl<C: Cluster> Run<'_, C> {
                 let health = match (live.unavailable.get(&key.0), live.resources.get(&key)) {
                     (Some(why), _) => Health::Waiting(why.clone()),
                     (None, None) if is_removed || is_suspended => Health::Ready,
-                    (None, None) => Health::Failed("somebody has deleted it".to_owned()),
+                    (None, None) => {
+                        Health::Failed("it was deleted outside the stack; apply again".to_owned())
+                    }
                     (None, Some(it)) if is_suspended => it.health.clone(),
                     (None, Some(it)) if is_removed => leaving(key.0, it),
                     (None, Some(it)) => {

@@ -24,7 +24,7 @@ pub const HEADS: &str = "head/";
 /// A key, and its new value or none.
 pub type Op = (String, Option<Vec<u8>>);
 
-/// The key that whoever changes the stack must hold.
+/// The key of the lease that a command needs to change the stack.
 pub fn lease_key(name: &StackName) -> String {
     format!("lease/{}", name.in_keys())
 }
