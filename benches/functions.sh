@@ -4,6 +4,7 @@
 set -euo pipefail
 allot=$(realpath "${1:?usage: functions.sh ALLOT [cold|warm|rate|kills|memory]...}")
 shift
+"$allot" --version
 cd "$(dirname "$0")/.."
 tools=$PWD/target/function-peers
 if [ ! -x "$tools/bin/ray" ]; then

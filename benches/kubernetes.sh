@@ -3,6 +3,7 @@
 # Usage: kubernetes.sh IMAGE [PODS_FOR_MEMORY]. The image needs `sleep`.
 set -euo pipefail
 image=${1:?usage: kubernetes.sh IMAGE [PODS_FOR_MEMORY]}
+allot --version
 many=${2:-1000}
 namespace=bench-$$
 work=$(mktemp -d)

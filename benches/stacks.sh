@@ -4,6 +4,7 @@
 set -euo pipefail
 allot=$(realpath "${1:?usage: stacks.sh ALLOT}")
 [ "${2:-}" = inside ] || exec unshare --net bash "$0" "$allot" inside
+"$allot" --version
 ip link set lo up
 python=${XDG_CACHE_HOME:-$HOME/.cache}/allotment/templates/bin/python
 work=$(mktemp -d)

@@ -127,6 +127,7 @@ fn main() -> anyhow::Result<()> {
         return allocator::measure(args);
     }
     if let What::Fairness(args) = &cli.what {
+        report::heading();
         return fairness::measure(args);
     }
     if let What::ServiceTask(program) = &cli.what {
@@ -138,6 +139,7 @@ fn main() -> anyhow::Result<()> {
             cli.allot.display()
         )
     })?;
+    report::measured_build(&allot)?;
     report::heading();
     match cli.what {
         What::Allocator(args) => allocator::measure(&args),

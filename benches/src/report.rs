@@ -1,11 +1,26 @@
 //! What every benchmark prints alike: hardware, percentiles, numbers beside targets.
 
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 pub(crate) use allotment_benches::clock;
+use anyhow::Context as _;
 
-/// Prints the hardware and the command line that repeats this run.
+/// Prints the version and build profile of the measured binary.
+pub(crate) fn measured_build(allot: &Path) -> anyhow::Result<()> {
+    let output = Command::new(allot).arg("--version").output();
+    let output = output.with_context(|| format!("cannot run {}", allot.display()))?;
+    println!(
+        "binary:   {}",
+        String::from_utf8_lossy(&output.stdout).trim()
+    );
+    Ok(())
+}
+
+/// Prints this program's build profile, the hardware, and the command line that repeats this run.
 pub(crate) fn heading() {
+    println!("driver:   allot-bench {}", env!("ALLOT_VERSION"));
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpu
         .lines()

@@ -13,9 +13,12 @@ use crate::{
     serve, setup, sim, stack, task, top, usage, why,
 };
 
+/// The release, the commit if it is known, and the build profile.
+pub(crate) const VERSION: &str = env!("ALLOT_VERSION");
+
 /// A cluster manager in the two-level style of Apache Mesos.
 #[derive(Debug, Parser)]
-#[command(name = "allot", version)]
+#[command(name = "allot", version = VERSION)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) connection: Connection,

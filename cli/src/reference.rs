@@ -31,7 +31,7 @@ fn commands(root: &Command) -> Result<String, fmt::Error> {
             .map(|name| format!("[`{name}`](#allot-{name})"));
         writeln!(page, "| {heading} | {} |", joined(links))?;
     }
-    page.push_str("\n## Common options\n\nEvery command accepts these flags and `--help`. `allot --version` prints the version.\n");
+    page.push_str("\n## Common options\n\nEvery command accepts these flags and `--help`. `allot --version` prints the version, the commit if it is known, and the build profile.\n");
     table(&mut page, root.get_arguments())?;
     for (heading, names) in groups() {
         writeln!(page, "\n## {heading}")?;

@@ -4,9 +4,6 @@ use std::fmt;
 
 use allotment_types::Timestamp;
 
-/// What the simulator was built from; a seed means the same only there.
-const COMMIT: &str = env!("ALLOT_COMMIT");
-
 /// An invariant that did not hold, with everything needed to see it again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
@@ -32,8 +29,8 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "seed {} violates an invariant at commit {}, step {} ({}):\n  {}",
-            self.seed, COMMIT, self.step, self.at, self.invariant
+            "seed {} violates an invariant at step {} ({}):\n  {}",
+            self.seed, self.step, self.at, self.invariant
         )?;
         let made = if self.shrunk { "reproduces it" } else { "ran" };
         writeln!(f, "this cluster {made}: {}", self.cluster)?;

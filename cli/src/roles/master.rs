@@ -149,7 +149,8 @@ pub(crate) async fn start(
         allocator_config: allocator.config.clone(),
     };
     let make = allocator.make()?;
-    let page = |master| allotment_page::router(master, settings);
+    let simulator = allotment_sim::lab::run_in_memory;
+    let page = move |master| allotment_page::router_with_simulator(master, settings, simulator);
     Ok(allotment_master::start_with_page(config, Box::new(move || make()), page).await?)
 }
 

@@ -18,6 +18,7 @@ use serde::Serialize;
 
 use self::progress::Progress;
 
+use crate::cli::VERSION;
 use crate::context::Context;
 use crate::output::{self, Cell, Format, Row, Tone};
 
@@ -154,7 +155,7 @@ fn search(
         broken.sort_unstable();
         let shown: Vec<_> = broken.iter().take(10).map(u64::to_string).collect();
         bail!(
-            "{} of {} seeds violated an invariant: {}{}",
+            "{} of {} seeds violated an invariant: {}{}; replay them with allot {VERSION}",
             broken.len(),
             rows.len(),
             shown.join(", "),

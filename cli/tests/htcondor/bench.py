@@ -1,5 +1,6 @@
 """Measures how many short jobs each system completes per second."""
 
+import subprocess
 import time
 from pathlib import Path
 
@@ -22,6 +23,7 @@ FILETRANSFER_PLUGINS =
 
 
 def compare(binary: Path, jobs: int, slots: int) -> None:
+    subprocess.run([binary, "--version"], check=True)
     with pool.started(slots, _TUNING) as variables:
         theirs = _rate(f"HTCondor {pool.version(variables)}", variables, jobs)
     with allotment.started(binary, slots) as variables:

@@ -5,4 +5,8 @@
 mod core;
 mod masters;
 mod mesos;
+// As a dependency, that crate would rebuild the simulator after every change to the master.
+#[path = "../../../benches/src/port.rs"]
+#[expect(unreachable_pub, reason = "public in its own crate")]
+mod port;
 mod wire;

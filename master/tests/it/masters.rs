@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use allotment_benches::port::free_port;
 use allotment_master::{Config, RegistryError, RunError, Running, StartError, restore, start};
 use allotment_proto::allot::agent_client::AgentClient;
 use allotment_proto::allot::agent_message::Message as FromAgent;
@@ -20,6 +19,8 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
+
+use crate::port::free_port;
 
 /// Long enough for a slow machine; only a failing test waits for it.
 const PATIENCE: Duration = Duration::from_secs(60);

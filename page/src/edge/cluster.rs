@@ -120,6 +120,10 @@ pub(super) async fn replay(
     Json(proposal): Json<Proposal>,
 ) -> Answer {
     visitor.caller.may(Right::View, Object::Cluster)?;
+    let simulate = page.simulator.ok_or_else(|| {
+        let why = "this master has no simulator; build it with `router_with_simulator`";
+        Problem::new(StatusCode::NOT_IMPLEMENTED, why)
+    })?;
     let turn = Arc::clone(&page.laboratory)
         .try_acquire_owned()
         .map_err(|_| {
@@ -138,7 +142,7 @@ pub(super) async fn replay(
             ended,
             allocator: (&page.settings.allocator, &page.settings.allocator_config),
         };
-        let compared = compare(past, proposal);
+        let compared = compare(past, proposal, simulate);
         drop(turn);
         let _gone = done.send(compared);
     });

@@ -38,6 +38,8 @@ use http::request::Parts;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
+use crate::model::replay::Simulator;
+
 /// What the page must know of its master.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -56,6 +58,7 @@ struct Page {
     settings: Settings,
     copies: copies::Copies,
     shells: shell::Shells,
+    simulator: Option<Simulator>,
     /// One replay at a time: it takes a core of the master's machine.
     laboratory: Arc<Semaphore>,
 }
@@ -78,13 +81,23 @@ impl FromRequestParts<Arc<Page>> for Visit {
     }
 }
 
-/// The page of a master, for [`allotment_master::start_with_page`].
+/// The web UI without what-if replays, for [`allotment_master::start_with_page`].
 pub fn router(master: Mount, settings: Settings) -> Router {
+    routes(master, settings, None)
+}
+
+/// The whole web UI, for [`allotment_master::start_with_page`].
+pub fn router_with_simulator(master: Mount, settings: Settings, simulator: Simulator) -> Router {
+    routes(master, settings, Some(simulator))
+}
+
+fn routes(master: Mount, settings: Settings, simulator: Option<Simulator>) -> Router {
     let page = Arc::new(Page {
         master,
         settings,
         copies: copies::Copies::default(),
         shells: shell::Shells::default(),
+        simulator,
         laboratory: Arc::new(Semaphore::new(1)),
     });
     tokio::spawn(Arc::clone(&page).keep_history());

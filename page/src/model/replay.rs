@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use allotment_master::core::rows::{AgentRow, RUNS_KEPT, Run, Size, Summary, TaskRow};
 use allotment_proto::convert::is_terminal;
-use allotment_sim::lab::{self, LabReport, LabScenario};
 use allotment_types::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -21,6 +20,36 @@ use super::words::{amounts, typed};
 /// Of a larger cluster every second, third, … agent and task is played, with that part of each quota:
 /// the master's process is not there to simulate for minutes.
 const AGENTS_MAX: usize = 100;
+
+/// Runs a scenario and returns its report, as `allotment_sim::lab::run_in_memory` does. The binary
+/// supplies it, so that this crate compiles without the simulator and the frameworks.
+pub type Simulator = fn(
+    scenario: &str,
+    traces: &BTreeMap<String, String>,
+    allocator_config: &Value,
+) -> Result<Value, Box<dyn std::error::Error>>;
+
+/// The parts of the simulator's report that the UI shows.
+#[derive(Debug, Deserialize)]
+struct ReplayReport {
+    groups: Vec<ReplayedRole>,
+    moments: Vec<ReplaySample>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ReplayedRole {
+    role: String,
+    wait: Value,
+    tasks_waiting: usize,
+}
+
+#[derive(Debug, Deserialize)]
+struct ReplaySample {
+    at: f64,
+    cpus: f64,
+    waiting: usize,
+    shares: BTreeMap<String, f64>,
+}
 
 /// What is to be different.
 #[derive(Debug, Deserialize)]
@@ -141,14 +170,15 @@ impl Recording {
         })
     }
 
-    fn scenario(&self, roles: &[RoleRule]) -> Result<LabScenario, String> {
+    fn scenario(&self, roles: &[RoleRule], allocator: &str) -> Result<String, String> {
         let time = self.time.as_secs() + 1;
         let mut file = format!("time = \"{time}s\"\npatience = \"{time}s\"\n");
+        // A JSON string is also a TOML string.
+        file += &format!("allocator = {}\n", json!(allocator));
         for (Size { cpus, mem }, count) in &self.machines {
             file +=
                 &format!("[[agents]]\ncount = {count}\nresources = \"cpus:{cpus};mem:{mem}\"\n");
         }
-        // A string of JSON is one of TOML.
         for role in roles {
             file += &format!(
                 "[[roles]]\nname = {}\nweight = {:?}\n",
@@ -162,12 +192,11 @@ impl Recording {
             file +=
                 &format!("[[frameworks]]\nname = \"f{number}\"\nrole = {role}\ntrace = {role}\n");
         }
-        let trace = |role: &str| Ok(self.traces.get(role).cloned().unwrap_or_default());
-        LabScenario::parse(&file, trace).map_err(|why| why.to_string())
+        Ok(file)
     }
 
-    fn shown(&self, report: &LabReport) -> Value {
-        let curve = |of: &dyn Fn(&lab::Moment) -> f64| -> Vec<f64> {
+    fn shown(&self, report: &ReplayReport) -> Value {
+        let curve = |of: &dyn Fn(&ReplaySample) -> f64| -> Vec<f64> {
             let rounded = |moment| (of(moment) * 1000.0).round() / 1000.0;
             report.moments.iter().map(rounded).collect()
         };
@@ -192,7 +221,11 @@ impl Recording {
 ///
 /// # Errors
 /// A sentence: there is nothing to play, or the proposal makes no sense.
-pub(crate) fn compare(past: Past<'_>, proposal: Proposal) -> Result<Value, String> {
+pub(crate) fn compare(
+    past: Past<'_>,
+    proposal: Proposal,
+    simulate: Simulator,
+) -> Result<Value, String> {
     let (allocator, config) = past.allocator;
     let rules = past.summary.roles.iter().map(|role| RoleRule {
         name: role.name.clone(),
@@ -206,10 +239,10 @@ pub(crate) fn compare(past: Past<'_>, proposal: Proposal) -> Result<Value, Strin
     let proposed: Vec<RoleRule> = proposed.into_values().collect();
     let recording = Recording::of(past, Duration::from_secs(proposal.seconds))?;
     let play = |roles: &[RoleRule], allocator: &str| {
-        let mut scenario = recording.scenario(roles)?;
-        allocator.clone_into(&mut scenario.allocator);
-        scenario.allocator_config = config.clone();
-        lab::run(&scenario, scenario.seed, |_| {}).map(|report| recording.shown(&report))
+        let scenario = recording.scenario(roles, allocator)?;
+        simulate(&scenario, &recording.traces, config)
+            .and_then(|report| Ok(recording.shown(&serde_json::from_value(report)?)))
+            .map_err(|error| error.to_string())
     };
     Ok(json!({
         "proposed": play(&proposed, &proposal.allocator)?,

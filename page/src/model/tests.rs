@@ -192,7 +192,11 @@ fn replayed(n_agents: usize, eng: Value) -> Result<Value, String> {
         allocator: ("drf", &Value::Null),
     };
     let proposal = json!({ "seconds": 3600, "allocator": "drf", "roles": [eng] });
-    compare(past, serde_json::from_value(proposal).unwrap())
+    compare(
+        past,
+        serde_json::from_value(proposal).unwrap(),
+        allotment_sim::lab::run_in_memory,
+    )
 }
 
 fn rule(weight: f64, limit: &str) -> Value {

@@ -289,21 +289,9 @@ pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
                 format!("invalid YAML or JSON in column {}: {what}", place.col() + 1),
             )
         })?;
-        let (line, is_map) = (
-            span.start.line(),
-            matches!(event, Event::MappingStart { .. }),
-        );
+        let (line, is_map) = (span.start.line(), matches!(event, Event::MappingStart(..)));
         let (node, anchor) = match event {
-            Event::SequenceStart {
-                anchor_id: anchor,
-                tag,
-                ..
-            }
-            | Event::MappingStart {
-                anchor_id: anchor,
-                tag,
-                ..
-            } => {
+            Event::SequenceStart(_, anchor, tag) | Event::MappingStart(_, anchor, tag) => {
                 if open.len() >= DEPTH_MAX {
                     return Err(too_deep(line));
                 }
@@ -317,7 +305,7 @@ pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
                 });
                 continue;
             }
-            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
+            Event::SequenceEnd | Event::MappingEnd => {
                 let Some(done) = open.pop() else { continue };
                 let node = match done.is_map {
                     true => map_of(done.line, &done.children, &mut warnings)?,
@@ -326,13 +314,7 @@ pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
                 weight += NODE_WEIGHT;
                 (called(done.function, node), done.anchor)
             }
-            Event::Scalar {
-                value: text,
-                style,
-                anchor_id: anchor,
-                tag,
-                ..
-            } => {
+            Event::Scalar(text, style, anchor, tag) => {
                 if let Some(why) = crate::placeholder::reserved(&text) {
                     return Err((line, why));
                 }
@@ -340,18 +322,14 @@ pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
                     !tag.is_yaml_core_schema() || tag.is_yaml_core_schema_tag("str")
                 });
                 let node = match &*text {
-                    _ if !matches!(style, ScalarStyle::Plain { .. }) || is_text => {
-                        Node::text(line, text)
-                    }
+                    _ if style != ScalarStyle::Plain || is_text => Node::text(line, text),
                     "" | "~" | "null" | "Null" | "NULL" => Node::new(line, Content::Null),
                     text => Node::plain(line, text),
                 };
                 weight += node.weight;
                 (called(function(tag.as_deref()), node), anchor)
             }
-            Event::Alias {
-                anchor_id: anchor, ..
-            } => {
+            Event::Alias(anchor) => {
                 let endless = || {
                     (
                         line,

@@ -4,10 +4,10 @@ use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use allotment_benches::port::free_port;
 use allotment_proto::scheduler::Call;
 
 use super::harness::*;
+use crate::port::free_port;
 
 const SCHEDULER: &str = "POST /api/v1/scheduler";
 const APIS: [&str; 2] = [SCHEDULER, "POST /api/v1"];

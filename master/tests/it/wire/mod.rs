@@ -597,7 +597,12 @@ async fn the_same_port_speaks_http_one() {
         assert!(metrics.contains(line), "{line} is not in {metrics}");
     }
     assert_eq!(get(master.url(), "/health").await.0, 200);
-    assert!(get(master.url(), "/version").await.1.contains("0.1.0"));
+    assert!(
+        get(master.url(), "/version")
+            .await
+            .1
+            .contains(allotment_proto::VERSION)
+    );
     assert_eq!(get(master.url(), "/nothing%zz/../..").await.0, 404);
     master.stop().await;
 }

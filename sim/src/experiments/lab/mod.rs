@@ -20,6 +20,7 @@ mod table;
 mod tenant;
 mod workload;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_allocator::Quota;
@@ -66,6 +67,30 @@ pub fn run(
 ) -> Result<LabReport, String> {
     let (world, measure, starved) = play(scenario, seed, told)?;
     Ok(measure.report(seed, &world, &starved))
+}
+
+/// Runs the text of a scenario file with the named traces, and returns the [`LabReport`] as JSON.
+///
+/// # Errors
+/// Those of [`LabScenario::parse`] and [`run`].
+pub fn run_in_memory(
+    scenario: &str,
+    traces: &BTreeMap<String, String>,
+    allocator_config: &serde_json::Value,
+) -> Result<serde_json::Value, Box<dyn std::error::Error>> {
+    let trace = |name: &str| {
+        traces
+            .get(name)
+            .cloned()
+            .ok_or_else(|| "no such trace".to_owned())
+    };
+    let mut scenario = LabScenario::parse(scenario, trace)?;
+    scenario.allocator_config = allocator_config.clone();
+    Ok(serde_json::to_value(run(
+        &scenario,
+        scenario.seed,
+        |_| {},
+    )?)?)
 }
 
 /// Plays a scenario to its end.

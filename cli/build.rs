@@ -1,0 +1,37 @@
+//! Sets `ALLOT_VERSION` to the release, the commit if it is known, and the build profile.
+//! `allot-bench` uses this script too.
+
+use std::path::Path;
+use std::process::Command;
+
+/// Asks the checkout's own repository. Unpacked sources may lie inside an unrelated one.
+fn git(arguments: &[&str]) -> Option<String> {
+    let mut git = Command::new("git");
+    git.arg("--git-dir=../.git").args(arguments);
+    let output = git.output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    Some(text.trim().to_owned()).filter(|text| output.status.success() && !text.is_empty())
+}
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    // The reflog grows with every commit and checkout. Watching a missing file would rebuild the
+    // crate every time.
+    let log = git(&["rev-parse", "--git-path", "logs/HEAD"]);
+    if let Some(log) = log.filter(|log| Path::new(log).exists()) {
+        println!("cargo::rerun-if-changed={log}");
+    }
+    println!("cargo::rerun-if-changed=build.rs");
+
+    let commit = git(&["rev-parse", "--short=12", "HEAD"]);
+    let commit = commit.map(|commit| format!("commit {commit}, "));
+    // `PROFILE` does not name custom profiles. `OUT_DIR` is below `PROFILE/build`.
+    let out = std::env::var("OUT_DIR")?;
+    let profile = out.rsplit('/').skip_while(|part| *part != "build").nth(1);
+    println!(
+        "cargo::rustc-env=ALLOT_VERSION={} ({}{} build)",
+        env!("CARGO_PKG_VERSION"),
+        commit.unwrap_or_default(),
+        profile.unwrap_or("unknown")
+    );
+    Ok(())
+}
