@@ -1,15 +1,18 @@
 //! Watches the API server's objects, and hands their changes to the core.
+//!
+//! All kinds share one untyped watcher. A typed one would compile kube's state machine for every
+//! kind, and each kind's deserializer three times.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_framework_sdk::runtime::Handle;
-use futures_util::stream::BoxStream;
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::StreamExt as _;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Secret};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::{ApiResource, DynamicObject, ObjectMeta};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource};
 use serde::de::DeserializeOwned;
@@ -24,7 +27,8 @@ const RETRY: Duration = Duration::from_millis(200);
 /// Bounds the memory that a listing takes.
 const PAGE_SIZE: u32 = 200;
 
-type Changes = BoxStream<'static, watcher::Result<Event<(Key, Change)>>>;
+/// Converts an object into its change. `None` stands for a deleted one.
+type Convert = Box<dyn Fn(Option<DynamicObject>) -> serde_json::Result<Change> + Send + Sync>;
 
 struct Watches<'a> {
     client: &'a Client,
@@ -44,15 +48,9 @@ pub(super) fn start(client: &Client, handle: &Handle<Core>, tasks: &mut JoinSet<
     all.add(Watched::Claims, Change::Claim);
     all.add(Watched::Volumes, Change::Volume);
     all.add(Watched::Budgets, Change::Budget);
-    all.add::<Node>(Watched::Nodes, |it| {
-        Change::Node(it.map(|it| Box::new(it.metadata)))
-    });
-    all.add::<Namespace>(Watched::Namespaces, |it| {
-        Change::Namespace(it.map(|it| Box::new(it.metadata)))
-    });
-    all.add::<NetworkPolicy>(Watched::Policies, |it| {
-        Change::Policy(it.map(|it| Box::new(it.metadata)))
-    });
+    all.add_metadata::<Node>(Watched::Nodes, Change::Node);
+    all.add_metadata::<Namespace>(Watched::Namespaces, Change::Namespace);
+    all.add_metadata::<NetworkPolicy>(Watched::Policies, Change::Policy);
     all.add::<StorageClass>(Watched::Classes, |it| {
         Change::Class(it.map(|it| (it.provisioner, it.reclaim_policy.unwrap_or_default())))
     });
@@ -82,79 +80,118 @@ fn binary(
 impl Watches<'_> {
     fn add<K>(&mut self, kind: Watched, change: fn(Option<Box<K>>) -> Change)
     where
-        K: Resource<DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug + Send + 'static,
+        K: Resource<DynamicType = ()> + DeserializeOwned + 'static,
     {
-        let mut config = watcher::Config::default().page_size(PAGE_SIZE);
-        if kind == Watched::Secrets {
-            // Helm's records are large, and no pod mounts them.
-            config = config.fields("type!=helm.sh/release.v1");
-        }
-        let present = move |mut object: K| {
-            object.meta_mut().managed_fields = None;
-            (key_of(object.meta()), change(Some(Box::new(object))))
-        };
-        let client = self.client.clone();
-        let open = move || -> Changes {
-            let events = watcher(Api::<K>::all(client.clone()), config.clone());
-            let changes = events.map_ok(move |event| match event {
-                Event::Apply(object) => Event::Apply(present(object)),
-                Event::InitApply(object) => Event::InitApply(present(object)),
-                Event::Delete(object) => Event::Delete((key_of(object.meta()), change(None))),
-                Event::Init => Event::Init,
-                Event::InitDone => Event::InitDone,
-            });
-            changes.boxed()
-        };
-        let deleted = Box::new(move || change(None));
-        self.tasks
-            .spawn(follow(kind, Box::new(open), deleted, self.handle.clone()));
+        let convert: Convert = Box::new(move |it| it.map(typed).transpose().map(change));
+        self.spawn(kind, &ApiResource::erase::<K>(&()), convert);
+    }
+
+    fn add_metadata<K>(&mut self, kind: Watched, change: fn(Option<Box<ObjectMeta>>) -> Change)
+    where
+        K: Resource<DynamicType = ()>,
+    {
+        let convert: Convert = Box::new(move |it| Ok(change(it.map(|it| Box::new(it.metadata)))));
+        self.spawn(kind, &ApiResource::erase::<K>(&()), convert);
+    }
+
+    fn spawn(&mut self, kind: Watched, resource: &ApiResource, convert: Convert) {
+        let api = Api::all_with(self.client.clone(), resource);
+        let watch = KindWatch::new(kind, convert);
+        self.tasks.spawn(watch.follow(api, self.handle.clone()));
     }
 }
 
-/// Lists again after every error, so that the end of a listing marks the watch as current.
-async fn follow(
+fn typed<K: Resource + DeserializeOwned>(object: DynamicObject) -> serde_json::Result<Box<K>> {
+    let mut typed: K = serde_json::from_value(object.data)?;
+    *typed.meta_mut() = object.metadata;
+    Ok(Box::new(typed))
+}
+
+/// The watch of one kind of object.
+struct KindWatch {
     kind: Watched,
-    open: Box<dyn Fn() -> Changes + Send>,
-    deleted: Box<dyn Fn() -> Change + Send>,
-    handle: Handle<Core>,
-) {
-    let (mut known, mut unseen) = (BTreeSet::<Key>::new(), BTreeSet::new());
-    let (mut changes, mut is_current) = (open(), false);
-    loop {
-        let notices = match changes.next().await {
-            Some(Ok(Event::Init)) => {
-                unseen.clone_from(&known);
-                continue;
+    convert: Convert,
+    known: BTreeSet<Key>,
+    /// The known objects that the current listing has not returned yet.
+    unseen: BTreeSet<Key>,
+    is_current: bool,
+}
+
+impl KindWatch {
+    fn new(kind: Watched, convert: Convert) -> Self {
+        Self {
+            kind,
+            convert,
+            known: BTreeSet::new(),
+            unseen: BTreeSet::new(),
+            is_current: false,
+        }
+    }
+
+    /// Lists again after every error, so that the end of a listing marks the watch as current.
+    async fn follow(mut self, api: Api<DynamicObject>, handle: Handle<Core>) {
+        let kind = self.kind;
+        loop {
+            let error = self.forward(api.clone(), &handle).await.err();
+            let error = error.map(|error| error.to_string());
+            if std::mem::take(&mut self.is_current) {
+                warn!(?kind, error, "a watch has failed; listing again");
+                handle.notify(vec![Notice::Watching(kind, false)]).await;
+            } else {
+                debug!(?kind, error, "cannot list");
             }
-            Some(Ok(Event::Apply((key, change)) | Event::InitApply((key, change)))) => {
-                unseen.remove(&key);
-                known.insert(key.clone());
-                vec![Notice::Changed(key, change)]
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn forward(
+        &mut self,
+        api: Api<DynamicObject>,
+        handle: &Handle<Core>,
+    ) -> anyhow::Result<()> {
+        let mut config = watcher::Config::default().page_size(PAGE_SIZE);
+        if self.kind == Watched::Secrets {
+            // Helm's records are large, and no pod mounts them.
+            config = config.fields("type!=helm.sh/release.v1");
+        }
+        let mut events = watcher(api, config).boxed();
+        while let Some(event) = events.next().await {
+            let notices = self.on_event(event?)?;
+            if !notices.is_empty() {
+                handle.notify(notices).await;
             }
-            Some(Ok(Event::Delete((key, change)))) => {
-                known.remove(&key);
-                vec![Notice::Changed(key, change)]
+        }
+        Ok(())
+    }
+
+    fn on_event(&mut self, event: Event<DynamicObject>) -> serde_json::Result<Vec<Notice>> {
+        match event {
+            Event::Init => {
+                self.unseen.clone_from(&self.known);
+                Ok(Vec::new())
             }
-            Some(Ok(Event::InitDone)) => {
-                is_current = true;
-                known.retain(|key| !unseen.contains(key));
-                let gone = std::mem::take(&mut unseen).into_iter();
-                let gone = gone.map(|key| Notice::Changed(key, deleted()));
-                gone.chain([Notice::Watching(kind, true)]).collect()
+            Event::Apply(mut object) | Event::InitApply(mut object) => {
+                object.metadata.managed_fields = None;
+                let key = key_of(&object.metadata);
+                let change = (self.convert)(Some(object))?;
+                self.unseen.remove(&key);
+                self.known.insert(key.clone());
+                Ok(vec![Notice::Changed(key, change)])
             }
-            failure => {
-                let error = failure.and_then(Result::err).map(|error| error.to_string());
-                if std::mem::take(&mut is_current) {
-                    warn!(?kind, error, "a watch has failed; listing again");
-                    handle.notify(vec![Notice::Watching(kind, false)]).await;
-                } else {
-                    debug!(?kind, error, "cannot list");
-                }
-                tokio::time::sleep(RETRY).await;
-                changes = open();
-                continue;
+            Event::Delete(object) => Ok(vec![self.forget(key_of(&object.metadata))?]),
+            Event::InitDone => {
+                self.is_current = true;
+                let listed = Notice::Watching(self.kind, true);
+                let gone = std::mem::take(&mut self.unseen).into_iter();
+                gone.map(|key| self.forget(key))
+                    .chain([Ok(listed)])
+                    .collect()
             }
-        };
-        handle.notify(notices).await;
+        }
+    }
+
+    fn forget(&mut self, key: Key) -> serde_json::Result<Notice> {
+        self.known.remove(&key);
+        Ok(Notice::Changed(key, (self.convert)(None)?))
     }
 }
