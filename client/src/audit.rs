@@ -9,6 +9,7 @@ use allotment_security::{Credentials, cutoff};
 use allotment_types::Timestamp;
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -39,31 +40,33 @@ pub fn shorten(field: &mut String) {
 }
 
 /// `ok`, `denied: REASON` or `failed: REASON`, and the response, unchanged.
-pub async fn outcome(response: Response) -> (String, Response) {
-    if cutoff::is_grpc(response.headers()) {
-        let status = Status::from_header_map(response.headers());
-        let outcome = status.map_or_else(|| "ok".to_owned(), |status| of_status(&status));
-        return (outcome, response);
-    }
-    let status = response.status();
-    let word = match status {
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "denied",
-        _ if status.as_u16() >= 400 => "failed",
-        _ => return ("ok".to_owned(), response),
-    };
-    let len = response.body().size_hint().exact();
-    // Errors about a request's contents can quote secrets from it.
-    if word == "failed" || len.is_none_or(|len| len > REASON_BODY_MAX as u64) {
-        return (format!("{word}: HTTP {status}"), response);
-    }
-    let (head, body) = response.into_parts();
-    let body = axum::body::to_bytes(body, REASON_BODY_MAX).await;
-    let body = body.unwrap_or_default();
-    let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-    let text = String::from_utf8_lossy(&body);
-    let reason = json["message"].as_str().unwrap_or(&text).trim();
-    let outcome = format!("{word}: {reason}");
-    (outcome, Response::from_parts(head, Body::from(body)))
+pub fn outcome(response: Response) -> BoxFuture<'static, (String, Response)> {
+    Box::pin(async move {
+        if cutoff::is_grpc(response.headers()) {
+            let status = Status::from_header_map(response.headers());
+            let outcome = status.map_or_else(|| "ok".to_owned(), |status| of_status(&status));
+            return (outcome, response);
+        }
+        let status = response.status();
+        let word = match status {
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "denied",
+            _ if status.as_u16() >= 400 => "failed",
+            _ => return ("ok".to_owned(), response),
+        };
+        let len = response.body().size_hint().exact();
+        // Errors about a request's contents can quote secrets from it.
+        if word == "failed" || len.is_none_or(|len| len > REASON_BODY_MAX as u64) {
+            return (format!("{word}: HTTP {status}"), response);
+        }
+        let (head, body) = response.into_parts();
+        let body = axum::body::to_bytes(body, REASON_BODY_MAX).await;
+        let body = body.unwrap_or_default();
+        let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+        let text = String::from_utf8_lossy(&body);
+        let reason = json["message"].as_str().unwrap_or(&text).trim();
+        let outcome = format!("{word}: {reason}");
+        (outcome, Response::from_parts(head, Body::from(body)))
+    })
 }
 
 /// The outcome of a gRPC call that ended with this status.
@@ -93,20 +96,22 @@ impl Reporter {
     }
 
     /// Returns when the record is written, or after a short wait if no master answers.
-    pub(crate) async fn report(&self, mut record: AuditRecord) {
-        for field in [&mut record.call, &mut record.object, &mut record.outcome] {
-            shorten(field);
-        }
-        let queue = self.queue.get_or_init(|| {
-            let (sender, queue) = mpsc::channel(QUEUE_MAX);
-            tokio::spawn(deliver(self.credentials.clone(), queue));
-            sender
-        });
-        let (done, written) = oneshot::channel();
-        match queue.try_send((record, Instant::now(), done)) {
-            Ok(()) => drop(tokio::time::timeout(WRITE_TIMEOUT, written).await),
-            Err(full) => log_locally(&full.into_inner().0),
-        }
+    pub(crate) fn report(&self, mut record: AuditRecord) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            for field in [&mut record.call, &mut record.object, &mut record.outcome] {
+                shorten(field);
+            }
+            let queue = self.queue.get_or_init(|| {
+                let (sender, queue) = mpsc::channel(QUEUE_MAX);
+                tokio::spawn(deliver(self.credentials.clone(), queue));
+                sender
+            });
+            let (done, written) = oneshot::channel();
+            match queue.try_send((record, Instant::now(), done)) {
+                Ok(()) => drop(tokio::time::timeout(WRITE_TIMEOUT, written).await),
+                Err(full) => log_locally(&full.into_inner().0),
+            }
+        })
     }
 }
 

@@ -8,6 +8,7 @@ use allotment_security::credentials::{Key, Material};
 use allotment_security::dial::Dial;
 use allotment_security::{Credentials, Invitation, Kind};
 use allotment_types::Timestamp;
+use futures_util::future::BoxFuture;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -152,61 +153,65 @@ pub async fn enroll_as(
     enroll_with(Some(kind), invitation, newcomer).await
 }
 
-async fn enroll_with(
+fn enroll_with(
     kind: Option<Kind>,
     invitation: &Invitation,
     newcomer: Newcomer,
-) -> Result<Enrolled, String> {
-    let dial = Dial::newcomer(&invitation.fingerprint).map_err(|error| error.to_string())?;
-    let found = leader(&mut Applicant::Newcomer(dial), &invitation.masters).await?;
-    let channel = found.channel;
-    let key = Key::make().map_err(|error| error.to_string())?;
-    let request = allot::EnrollRequest {
-        id: invitation.id.clone(),
-        secret: invitation.secret.clone(),
-        public_key: key.public().to_vec().into(),
-        hosts: newcomer.hosts,
-        name: newcomer.name,
-        kind: kind.map(|kind| kind.to_string()),
-        machine: machine(),
-    };
-    let mut enrolled = answered(AccessClient::new(channel).enroll(request)).await?;
-    let secret = enrolled.secret.take();
-    let mut material = material(key, enrolled);
-    if material.masters.is_empty() {
-        material.masters.clone_from(&invitation.masters);
-    }
-    Ok(Enrolled { material, secret })
+) -> BoxFuture<'_, Result<Enrolled, String>> {
+    Box::pin(async move {
+        let dial = Dial::newcomer(&invitation.fingerprint).map_err(|error| error.to_string())?;
+        let found = leader(&mut Applicant::Newcomer(dial), &invitation.masters).await?;
+        let channel = found.channel;
+        let key = Key::make().map_err(|error| error.to_string())?;
+        let request = allot::EnrollRequest {
+            id: invitation.id.clone(),
+            secret: invitation.secret.clone(),
+            public_key: key.public().to_vec().into(),
+            hosts: newcomer.hosts,
+            name: newcomer.name,
+            kind: kind.map(|kind| kind.to_string()),
+            machine: machine(),
+        };
+        let mut enrolled = answered(AccessClient::new(channel).enroll(request)).await?;
+        let secret = enrolled.secret.take();
+        let mut material = material(key, enrolled);
+        if material.masters.is_empty() {
+            material.masters.clone_from(&invitation.masters);
+        }
+        Ok(Enrolled { material, secret })
+    })
 }
 
 /// Exchanges the certificate for the next one, at the leader.
 ///
 /// # Errors
 /// Why not; the old one stays.
-pub async fn renew(
+pub fn renew(
     credentials: &Credentials,
     leader: Channel,
     hosts: Vec<String>,
-) -> Result<(), String> {
-    // The masters record the renewal, so a certificate that cannot be stored is not requested.
-    let held = credentials.clone();
-    tokio::task::spawn_blocking(move || held.check_writable())
-        .await
-        .map_err(|died| died.to_string())?
-        .map_err(|error| error.to_string())?;
-    let key = Key::make().map_err(|error| error.to_string())?;
-    let request = allot::RenewRequest {
-        public_key: key.public().to_vec().into(),
-        hosts,
-        machine: machine(),
-    };
-    let enrolled = answered(AccessClient::new(leader).renew(request)).await?;
-    let material = material(key, enrolled);
-    let held = credentials.clone();
-    tokio::task::spawn_blocking(move || held.renew(material))
-        .await
-        .map_err(|died| died.to_string())?
-        .map_err(|error| error.to_string())
+) -> BoxFuture<'_, Result<(), String>> {
+    Box::pin(async move {
+        // The masters record the renewal, so a certificate that cannot be stored is not requested.
+        let held = credentials.clone();
+        tokio::task::spawn_blocking(move || held.check_writable())
+            .await
+            .map_err(|died| died.to_string())?
+            .map_err(|error| error.to_string())?;
+        let key = Key::make().map_err(|error| error.to_string())?;
+        let request = allot::RenewRequest {
+            public_key: key.public().to_vec().into(),
+            hosts,
+            machine: machine(),
+        };
+        let enrolled = answered(AccessClient::new(leader).renew(request)).await?;
+        let material = material(key, enrolled);
+        let held = credentials.clone();
+        tokio::task::spawn_blocking(move || held.renew(material))
+            .await
+            .map_err(|died| died.to_string())?
+            .map_err(|error| error.to_string())
+    })
 }
 
 /// A connection to the leader, by the masters that these credentials name.
@@ -254,11 +259,11 @@ pub async fn login(
     }
 }
 
-pub(crate) async fn leader_among(
-    credentials: &Credentials,
-    masters: &[String],
-) -> Result<Found, String> {
-    leader(&mut Applicant::Known(credentials), masters).await
+pub(crate) fn leader_among<'a>(
+    credentials: &'a Credentials,
+    masters: &'a [String],
+) -> BoxFuture<'a, Result<Found, String>> {
+    Box::pin(async move { leader(&mut Applicant::Known(credentials), masters).await })
 }
 
 /// Renews a long-running process's certificate when it is due and after a CA rotation, for as long
@@ -276,22 +281,24 @@ pub async fn keep(credentials: Credentials, hosts: Vec<String>) {
 /// Checks the certificate at startup and then hourly. This is for agents, which run
 /// [`updates::watch`] on their session's connection, but cannot open a session once their
 /// certificate has expired.
-pub async fn keep_hourly(credentials: Credentials) {
-    for look in 1_u32.. {
-        if look.is_multiple_of(LOOKS) {
-            // Where nobody answers the next time will do.
-            let _ = leader_known_to(&credentials).await;
-        }
-        while credentials.are_due() {
-            let renewed = match leader_known_to(&credentials).await {
-                Ok(leader) => renew(&credentials, leader, credentials.hosts()).await,
-                Err(reason) => Err(reason),
-            };
-            if let Err(reason) = renewed {
-                tracing::warn!(%reason, "cannot renew the certificate; retrying in a minute");
+pub fn keep_hourly(credentials: Credentials) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        for look in 1_u32.. {
+            if look.is_multiple_of(LOOKS) {
+                // Where nobody answers the next time will do.
+                let _ = leader_known_to(&credentials).await;
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            while credentials.are_due() {
+                let renewed = match leader_known_to(&credentials).await {
+                    Ok(leader) => renew(&credentials, leader, credentials.hosts()).await,
+                    Err(reason) => Err(reason),
+                };
+                if let Err(reason) = renewed {
+                    tracing::warn!(%reason, "cannot renew the certificate; retrying in a minute");
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            tokio::time::sleep(LOOK_INTERVAL).await;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
-    }
+    })
 }

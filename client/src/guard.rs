@@ -20,6 +20,7 @@ use allotment_security::{
 };
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue};
 use tokio::sync::watch;
 use tonic::{Code, Status};
@@ -310,35 +311,37 @@ fn unknown(why: impl Into<String>) -> Status {
 }
 
 impl Door {
-    async fn said(
-        &self,
-        task: Option<(&str, &str)>,
-    ) -> Result<Option<watch::Receiver<News>>, Status> {
-        if !self.guard.credentials.are_there() {
-            return Ok(None);
-        }
-        let mut request = allot::IdentifyRequest {
-            framework_id: task.map(|(framework, _)| framework.to_owned()),
-            task_id: task.map(|(_, task)| task.to_owned()),
-            ..allot::IdentifyRequest::default()
-        };
-        match self.peer.as_ref().map(|peer| &peer.certified) {
-            Some(Certified::Somebody(identity)) => {
-                request.kind = Some(identity.kind.to_string());
-                request.name = Some(identity.name.clone());
+    fn said<'a>(
+        &'a self,
+        task: Option<(&'a str, &'a str)>,
+    ) -> BoxFuture<'a, Result<Option<watch::Receiver<News>>, Status>> {
+        Box::pin(async move {
+            if !self.guard.credentials.are_there() {
+                return Ok(None);
             }
-            Some(Certified::Worthless(why)) => return Err(unknown(why.to_string())),
-            _ if self.signer.is_some() => request.signing = self.signer.as_deref().cloned(),
-            Some(Certified::Nobody) | None => {
-                request.authorization.clone_from(&self.authorization);
-                let peer = self.peer.as_ref().filter(|_| self.authorization.is_some());
-                request.address = peer.map(|peer| peer.address.ip().to_string());
+            let mut request = allot::IdentifyRequest {
+                framework_id: task.map(|(framework, _)| framework.to_owned()),
+                task_id: task.map(|(_, task)| task.to_owned()),
+                ..allot::IdentifyRequest::default()
+            };
+            match self.peer.as_ref().map(|peer| &peer.certified) {
+                Some(Certified::Somebody(identity)) => {
+                    request.kind = Some(identity.kind.to_string());
+                    request.name = Some(identity.name.clone());
+                }
+                Some(Certified::Worthless(why)) => return Err(unknown(why.to_string())),
+                _ if self.signer.is_some() => request.signing = self.signer.as_deref().cloned(),
+                Some(Certified::Nobody) | None => {
+                    request.authorization.clone_from(&self.authorization);
+                    let peer = self.peer.as_ref().filter(|_| self.authorization.is_some());
+                    request.address = peer.map(|peer| peer.address.ip().to_string());
+                }
             }
-        }
-        let (mut said, _) = self.guard.ask(request);
-        answered(&mut said).await?;
-        self.note(&said);
-        Ok(Some(said))
+            let (mut said, _) = self.guard.ask(request);
+            answered(&mut said).await?;
+            self.note(&said);
+            Ok(Some(said))
+        })
     }
 
     /// Records an authenticated caller for [`Self::finish`]. The first one counts.

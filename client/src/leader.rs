@@ -8,6 +8,7 @@ use std::time::Duration;
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::{GetLeaderRequest, GetLeaderResponse};
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tonic::transport::Channel;
@@ -266,22 +267,24 @@ pub async fn clusters<'a, S: Seeker>(
 }
 
 /// `None`: the master does not know the question.
-async fn ask(
+fn ask(
     channel: &Channel,
     wait: Duration,
     patience: Duration,
     unlike: Option<String>,
-) -> Result<Option<GetLeaderResponse>, NoAnswer> {
-    let request = GetLeaderRequest {
-        wait_ms: u32::try_from(wait.as_millis()).ok(),
-        unlike,
-        revision: None,
-    };
-    let mut client = MastersClient::new(channel.clone());
-    match tokio::time::timeout(patience, client.get_leader(request)).await {
-        Ok(Ok(answer)) => Ok(Some(answer.into_inner())),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
-        Ok(Err(status)) => Err(NoAnswer::Refused(status)),
-        Err(_) => Err(NoAnswer::Late),
-    }
+) -> BoxFuture<'_, Result<Option<GetLeaderResponse>, NoAnswer>> {
+    Box::pin(async move {
+        let request = GetLeaderRequest {
+            wait_ms: u32::try_from(wait.as_millis()).ok(),
+            unlike,
+            revision: None,
+        };
+        let mut client = MastersClient::new(channel.clone());
+        match tokio::time::timeout(patience, client.get_leader(request)).await {
+            Ok(Ok(answer)) => Ok(Some(answer.into_inner())),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
+            Ok(Err(status)) => Err(NoAnswer::Refused(status)),
+            Err(_) => Err(NoAnswer::Late),
+        }
+    })
 }

@@ -6,6 +6,7 @@ use allotment_proto::allot::SecretPath;
 use allotment_proto::allot::secrets_client::SecretsClient;
 use allotment_security::Credentials;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -44,29 +45,31 @@ impl SecretReader {
         read.map_err(|status| status.message().to_owned())
     }
 
-    async fn ask(&mut self, path: &str) -> Result<Option<Bytes>, Status> {
-        let asking = async {
-            let leader = match self.leader.take() {
-                Some(leader) => leader,
-                None => {
-                    let known = self.credentials.material().map(|held| held.masters);
-                    let masters = [known.unwrap_or_default(), self.masters.clone()].concat();
-                    let found = leader_among(&self.credentials, &masters).await;
-                    found.map_err(Status::unavailable)?.channel
-                }
+    fn ask<'a>(&'a mut self, path: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, Status>> {
+        Box::pin(async move {
+            let asking = async {
+                let leader = match self.leader.take() {
+                    Some(leader) => leader,
+                    None => {
+                        let known = self.credentials.material().map(|held| held.masters);
+                        let masters = [known.unwrap_or_default(), self.masters.clone()].concat();
+                        let found = leader_among(&self.credentials, &masters).await;
+                        found.map_err(Status::unavailable)?.channel
+                    }
+                };
+                let path = path.to_owned();
+                let mut client = SecretsClient::new(leader.clone());
+                let value = match client.get(SecretPath { path }).await {
+                    Ok(found) => Some(found.into_inner().value),
+                    Err(status) if is_absent(&status) => None,
+                    Err(status) => return Err(status),
+                };
+                self.leader = Some(leader);
+                Ok(value)
             };
-            let path = path.to_owned();
-            let mut client = SecretsClient::new(leader.clone());
-            let value = match client.get(SecretPath { path }).await {
-                Ok(found) => Some(found.into_inner().value),
-                Err(status) if is_absent(&status) => None,
-                Err(status) => return Err(status),
-            };
-            self.leader = Some(leader);
-            Ok(value)
-        };
-        let answer = tokio::time::timeout(TIMEOUT, asking).await;
-        answer.map_err(|_| Status::unavailable("the leading master does not respond"))?
+            let answer = tokio::time::timeout(TIMEOUT, asking).await;
+            answer.map_err(|_| Status::unavailable("the leading master does not respond"))?
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::{GetLeaderRequest, GetLeaderResponse};
 use allotment_security::Credentials;
+use futures_util::future::BoxFuture;
 use tonic::transport::Channel;
 
 use crate::enroll::{leader_among, renew};
@@ -30,20 +31,23 @@ const SPREAD_MAX: Duration = Duration::from_secs(120);
 ///
 /// # Errors
 /// The renewal failed, and the old certificate stays.
-pub async fn apply(
-    credentials: &Credentials,
-    leader: &Channel,
-    answer: Option<&GetLeaderResponse>,
-) -> Result<bool, String> {
-    if let Some(answer) = answer {
-        store_masters(credentials, &answer.masters).await;
-    }
-    let is_outdated = answer.is_some_and(|answer| credentials.are_outdated(&answer.authorities));
-    if !is_outdated && !credentials.are_due() {
-        return Ok(false);
-    }
-    renew(credentials, leader.clone(), credentials.hosts()).await?;
-    Ok(true)
+pub fn apply<'a>(
+    credentials: &'a Credentials,
+    leader: &'a Channel,
+    answer: Option<&'a GetLeaderResponse>,
+) -> BoxFuture<'a, Result<bool, String>> {
+    Box::pin(async move {
+        if let Some(answer) = answer {
+            store_masters(credentials, &answer.masters).await;
+        }
+        let is_outdated =
+            answer.is_some_and(|answer| credentials.are_outdated(&answer.authorities));
+        if !is_outdated && !credentials.are_due() {
+            return Ok(false);
+        }
+        renew(credentials, leader.clone(), credentials.hosts()).await?;
+        Ok(true)
+    })
 }
 
 async fn store_masters(credentials: &Credentials, masters: &[String]) {
@@ -63,44 +67,50 @@ async fn store_masters(credentials: &Credentials, masters: &[String]) {
 
 /// Applies every change that the leader at `url` announces. Returns when the connection fails or
 /// that master stops leading.
-pub async fn watch(credentials: &Credentials, url: &str, leader: &Channel) {
-    let mut client = MastersClient::new(leader.clone());
-    let mut revision = None;
-    let mut has_failed = false;
-    loop {
-        let request = GetLeaderRequest {
-            wait_ms: revision.as_ref().map(|_| HOLD_MS),
-            unlike: None,
-            revision: revision.take(),
-        };
-        let answer = match client.get_leader(request).await {
-            Ok(answer) if answer.get_ref().here => answer.into_inner(),
-            Ok(_) | Err(_) => return,
-        };
-        members::learn(url, &answer);
-        if credentials.are_outdated(&answer.authorities) {
-            tokio::time::sleep(random_part(answer.spread_seconds * RENEWAL_COST)).await;
-        }
-        match apply(credentials, leader, Some(&answer)).await {
-            Ok(renewed) => {
-                if renewed {
-                    tracing::info!("renewed the certificate");
+pub fn watch<'a>(
+    credentials: &'a Credentials,
+    url: &'a str,
+    leader: &'a Channel,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let mut client = MastersClient::new(leader.clone());
+        let mut revision = None;
+        let mut has_failed = false;
+        loop {
+            let request = GetLeaderRequest {
+                wait_ms: revision.as_ref().map(|_| HOLD_MS),
+                unlike: None,
+                revision: revision.take(),
+            };
+            let answer = match client.get_leader(request).await {
+                Ok(answer) if answer.get_ref().here => answer.into_inner(),
+                Ok(_) | Err(_) => return,
+            };
+            members::learn(url, &answer);
+            if credentials.are_outdated(&answer.authorities) {
+                tokio::time::sleep(random_part(answer.spread_seconds * RENEWAL_COST)).await;
+            }
+            match apply(credentials, leader, Some(&answer)).await {
+                Ok(renewed) => {
+                    if renewed {
+                        tracing::info!("renewed the certificate");
+                    }
+                    has_failed = false;
+                    revision = answer.revision;
+                    if revision.is_none() {
+                        // An older master does not hold the call.
+                        tokio::time::sleep(Duration::from_millis(HOLD_MS.into())).await;
+                    }
                 }
-                has_failed = false;
-                revision = answer.revision;
-                if revision.is_none() {
-                    // An older master does not hold the call.
-                    tokio::time::sleep(Duration::from_millis(HOLD_MS.into())).await;
+                Err(reason) => {
+                    if !std::mem::replace(&mut has_failed, true) {
+                        tracing::warn!(%reason, "cannot renew the certificate; retrying");
+                    }
+                    tokio::time::sleep(RETRY_PAUSE).await;
                 }
             }
-            Err(reason) => {
-                if !std::mem::replace(&mut has_failed, true) {
-                    tracing::warn!(%reason, "cannot renew the certificate; retrying");
-                }
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
         }
-    }
+    })
 }
 
 /// Runs [`watch`] on a connection of its own, with whichever master leads. `masters` may be empty if

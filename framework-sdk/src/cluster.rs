@@ -8,6 +8,7 @@ use std::time::Duration;
 use allotment_proto::allot::operator_client::OperatorClient;
 use allotment_proto::{ANSWER_LEN_MAX, allot};
 use allotment_types::{AgentId, FaultDomain, Fixed, Lot, Name, Resources, Role, Value};
+use futures_util::future::BoxFuture;
 use tokio::sync::Mutex;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -108,89 +109,102 @@ impl Cluster {
     ///
     /// # Errors
     /// A sentence when no master answers within two seconds.
-    pub async fn agents(&self) -> Result<Vec<Agent>, String> {
-        Ok(self
-            .details()
-            .await?
-            .into_iter()
-            .map(|details| details.agent)
-            .collect())
+    pub fn agents(&self) -> BoxFuture<'_, Result<Vec<Agent>, String>> {
+        Box::pin(async move {
+            Ok(self
+                .details()
+                .await?
+                .into_iter()
+                .map(|details| details.agent)
+                .collect())
+        })
     }
 
     /// The same with regions and reservations.
     ///
     /// # Errors
     /// A sentence when no master answers.
-    pub async fn details(&self) -> Result<Vec<AgentDetails>, String> {
-        let listed = self.ask_leader(|mut leader| async move {
-            let answer = leader.list_agents(allot::ListAgentsRequest {}).await?;
-            Ok(answer.into_inner().agents)
-        });
-        let mut agents: Vec<_> = listed.await?.into_iter().map(details).collect();
-        agents.sort_by(|a, b| a.agent.id.cmp(&b.agent.id));
-        Ok(agents)
+    pub fn details(&self) -> BoxFuture<'_, Result<Vec<AgentDetails>, String>> {
+        Box::pin(async move {
+            let listed = self.ask_leader(|mut leader| async move {
+                let answer = leader.list_agents(allot::ListAgentsRequest {}).await?;
+                Ok(answer.into_inner().agents)
+            });
+            let mut agents: Vec<_> = listed.await?.into_iter().map(details).collect();
+            agents.sort_by(|a, b| a.agent.id.cmp(&b.agent.id));
+            Ok(agents)
+        })
     }
 
     /// The roles with their shares and quotas.
     ///
     /// # Errors
     /// A sentence when no master answers within two seconds.
-    pub async fn shares(&self) -> Result<Vec<Share>, String> {
-        let listed = self.ask_leader(|mut leader| async move {
-            let answer = leader.list_roles(allot::ListRolesRequest {}).await?;
-            Ok(answer.into_inner().roles)
-        });
-        Ok(listed.await?.into_iter().map(share).collect())
+    pub fn shares(&self) -> BoxFuture<'_, Result<Vec<Share>, String>> {
+        Box::pin(async move {
+            let listed = self.ask_leader(|mut leader| async move {
+                let answer = leader.list_roles(allot::ListRolesRequest {}).await?;
+                Ok(answer.into_inner().roles)
+            });
+            Ok(listed.await?.into_iter().map(share).collect())
+        })
     }
 
     /// The waiting work that this process may see, without what is about to start.
     ///
     /// # Errors
     /// No master responds within two seconds.
-    pub async fn blocked(&self) -> Result<Vec<Blocked>, String> {
-        let listed = self.ask_leader(|mut leader| async move {
-            let answer = leader.get_demand(allot::GetDemandRequest {}).await?;
-            Ok(answer.into_inner().waiting)
-        });
-        let blocked = |view: allot::WaitingView| {
-            Some(Blocked {
-                framework: view.framework_id,
-                role: view.role,
-                kind: view.state?,
-            })
-        };
-        Ok(listed.await?.into_iter().filter_map(blocked).collect())
+    pub fn blocked(&self) -> BoxFuture<'_, Result<Vec<Blocked>, String>> {
+        Box::pin(async move {
+            let listed = self.ask_leader(|mut leader| async move {
+                let answer = leader.get_demand(allot::GetDemandRequest {}).await?;
+                Ok(answer.into_inner().waiting)
+            });
+            let blocked = |view: allot::WaitingView| {
+                Some(Blocked {
+                    framework: view.framework_id,
+                    role: view.role,
+                    kind: view.state?,
+                })
+            };
+            Ok(listed.await?.into_iter().filter_map(blocked).collect())
+        })
     }
 
     /// Where an agent serves, as far as the leading master knows; `None` when it has left for good.
     ///
     /// # Errors
     /// A sentence when no master answers within two seconds.
-    pub(crate) async fn place(&self, agent: &AgentId) -> Result<Option<Place>, String> {
-        let found = self.ask_leader(|mut leader| {
-            let agent_id = agent.to_string();
-            async move {
-                let asked = allot::GetAgentRequest {
-                    agent_id: agent_id.clone(),
-                };
-                match leader.get_agent(asked).await {
-                    Ok(answer) => Ok(Some(answer.into_inner())),
-                    Err(status) if status.code() == Code::NotFound => Ok(None),
-                    // A master of an earlier version knows the whole list alone.
-                    Err(status) if status.code() == Code::Unimplemented => {
-                        let answer = leader.list_agents(allot::ListAgentsRequest {}).await?;
-                        let mut agents = answer.into_inner().agents.into_iter();
-                        Ok(agents.find(|agent| agent.id == agent_id))
+    pub(crate) fn place<'a>(
+        &'a self,
+        agent: &'a AgentId,
+    ) -> BoxFuture<'a, Result<Option<Place>, String>> {
+        Box::pin(async move {
+            let found = self.ask_leader(|mut leader| {
+                let agent_id = agent.to_string();
+                async move {
+                    let asked = allot::GetAgentRequest {
+                        agent_id: agent_id.clone(),
+                    };
+                    match leader.get_agent(asked).await {
+                        Ok(answer) => Ok(Some(answer.into_inner())),
+                        Err(status) if status.code() == Code::NotFound => Ok(None),
+                        // A master of an earlier version knows the whole list alone.
+                        Err(status) if status.code() == Code::Unimplemented => {
+                            let answer = leader.list_agents(allot::ListAgentsRequest {}).await?;
+                            let mut agents = answer.into_inner().agents.into_iter();
+                            Ok(agents.find(|agent| agent.id == agent_id))
+                        }
+                        Err(status) => Err(status),
                     }
-                    Err(status) => Err(status),
                 }
-            }
-        });
-        Ok(found.await?.map(|view| Place {
-            is_registered: view.state == "registered",
-            url: view.url,
-            state: view.state,
-        }))
+            });
+            Ok(found.await?.map(|view| Place {
+                is_registered: view.state == "registered",
+                url: view.url,
+                state: view.state,
+            }))
+        })
     }
 
     /// Asks the leader: the one that was asked last, and when it fails the one there is now.

@@ -9,6 +9,7 @@ use allotment_proto::allot::sandbox_client::SandboxClient;
 use allotment_proto::{MESSAGE_LEN_MAX, allot};
 use allotment_types::{FrameworkId, TaskId};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -150,40 +151,47 @@ impl Sandbox {
         self.pieces(request, from).await
     }
 
-    async fn pieces(
+    fn pieces(
         &self,
         request: allot::SandboxReadRequest,
         from: Position,
-    ) -> Result<impl Stream<Item = Result<Piece, SandboxError>> + Send + Unpin + use<>, SandboxError>
-    {
-        let mut client = self.client.clone();
-        let stream = answered(&self.place, client.read(request))
-            .await?
-            .into_inner();
-        let place = self.place.clone();
-        let mut at = from;
-        Ok(stream.map(move |chunk| {
-            let chunk = chunk.map_err(|status| error(&place, &status))?;
-            // Another file, or one that was cut off, begins at its beginning.
-            let anew = chunk.gap() || at.file.is_some_and(|file| chunk.file != Some(file));
-            let due = if anew { 0 } else { at.offset };
-            if chunk.offset != due {
-                return Err(SandboxError::Unavailable(format!(
-                    "agent {place} sent offset {} instead of the expected offset {due}; resume \
-                     reading from there",
-                    chunk.offset
-                )));
-            }
-            at = Position {
-                file: chunk.file,
-                offset: due + chunk.data.len() as u64,
-            };
-            Ok(Piece {
-                gap: chunk.gap(),
-                bytes: chunk.data,
-                next: at,
-            })
-        }))
+    ) -> BoxFuture<
+        '_,
+        Result<
+            impl Stream<Item = Result<Piece, SandboxError>> + Send + Unpin + use<>,
+            SandboxError,
+        >,
+    > {
+        Box::pin(async move {
+            let mut client = self.client.clone();
+            let stream = answered(&self.place, client.read(request))
+                .await?
+                .into_inner();
+            let place = self.place.clone();
+            let mut at = from;
+            Ok(stream.map(move |chunk| {
+                let chunk = chunk.map_err(|status| error(&place, &status))?;
+                // Another file, or one that was cut off, begins at its beginning.
+                let anew = chunk.gap() || at.file.is_some_and(|file| chunk.file != Some(file));
+                let due = if anew { 0 } else { at.offset };
+                if chunk.offset != due {
+                    return Err(SandboxError::Unavailable(format!(
+                        "agent {place} sent offset {} instead of the expected offset {due}; resume \
+                         reading from there",
+                        chunk.offset
+                    )));
+                }
+                at = Position {
+                    file: chunk.file,
+                    offset: due + chunk.data.len() as u64,
+                };
+                Ok(Piece {
+                    gap: chunk.gap(),
+                    bytes: chunk.data,
+                    next: at,
+                })
+            }))
+        })
     }
 
     /// The entries of a directory of a task's sandbox; "" is its root.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use allotment_proto::allot::store_client::StoreClient;
 use allotment_proto::{MESSAGE_LEN_MAX, allot};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use indexmap::IndexMap;
 use prost::Message;
 use tokio::sync::Mutex;
@@ -307,51 +308,55 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`]; nothing was written unless it says `maybe_applied`.
-    pub async fn commit(&self, ops: &[StoreOp]) -> Result<u64, StoreError> {
-        if let Some(op) = ops
-            .iter()
-            .find(|op| op.value.as_ref().is_some_and(|v| v.len() > VALUE_LEN_MAX))
-        {
-            return Err(StoreError::TooLarge(format!(
-                "the value of key {:?} is {} bytes and the limit is {VALUE_LEN_MAX}; split it",
-                op.key,
-                op.value.as_ref().map_or(0, Bytes::len)
-            )));
-        }
-        let len = self.namespace.len() + ops.iter().map(StoreOp::len).sum::<usize>();
-        if len > MESSAGE_LEN_MAX {
-            return Err(StoreError::TooLarge(format!(
-                "the commit is {len} bytes and the limit is {MESSAGE_LEN_MAX}; split it into \
-                 several"
-            )));
-        }
-        let request = allot::StoreCommitRequest {
-            namespace: self.namespace.clone(),
-            operations: once_each(ops)?.iter().map(StoreOp::to_wire).collect(),
-        };
-        self.on_some_master(false, |mut client| {
-            let request = request.clone();
-            async move {
-                let response = client.commit(request).await?;
-                Ok(response.into_inner().version)
+    pub fn commit<'a>(&'a self, ops: &'a [StoreOp]) -> BoxFuture<'a, Result<u64, StoreError>> {
+        Box::pin(async move {
+            if let Some(op) = ops
+                .iter()
+                .find(|op| op.value.as_ref().is_some_and(|v| v.len() > VALUE_LEN_MAX))
+            {
+                return Err(StoreError::TooLarge(format!(
+                    "the value of key {:?} is {} bytes and the limit is {VALUE_LEN_MAX}; split it",
+                    op.key,
+                    op.value.as_ref().map_or(0, Bytes::len)
+                )));
             }
+            let len = self.namespace.len() + ops.iter().map(StoreOp::len).sum::<usize>();
+            if len > MESSAGE_LEN_MAX {
+                return Err(StoreError::TooLarge(format!(
+                    "the commit is {len} bytes and the limit is {MESSAGE_LEN_MAX}; split it into \
+                     several"
+                )));
+            }
+            let request = allot::StoreCommitRequest {
+                namespace: self.namespace.clone(),
+                operations: once_each(ops)?.iter().map(StoreOp::to_wire).collect(),
+            };
+            self.on_some_master(false, |mut client| {
+                let request = request.clone();
+                async move {
+                    let response = client.commit(request).await?;
+                    Ok(response.into_inner().version)
+                }
+            })
+            .await
         })
-        .await
     }
 
     /// The entries whose keys begin with `prefix`, in key order.
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn list(&self, prefix: &str) -> Result<Vec<Entry>, StoreError> {
-        self.on_some_master(true, |client| {
-            let request = allot::StoreListRequest {
-                namespace: self.namespace.clone(),
-                prefix: prefix.to_owned(),
-            };
-            list(client, request)
+    pub fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Entry>, StoreError>> {
+        Box::pin(async move {
+            self.on_some_master(true, |client| {
+                let request = allot::StoreListRequest {
+                    namespace: self.namespace.clone(),
+                    prefix: prefix.to_owned(),
+                };
+                list(client, request)
+            })
+            .await
         })
-        .await
     }
 
     /// The entries whose keys begin with `prefix`, then every change of them, as soon as it is

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 use http_body_util::BodyExt;
@@ -174,39 +175,45 @@ impl Images {
     ///
     /// # Errors
     /// [`PullError`].
-    pub async fn pull(&self, name: &Name, anew: bool) -> Result<Pulled, PullError> {
-        let text = name.to_string();
-        if !anew
-            && let Some(image) = self.store.find(name.digest().unwrap_or(&text))
-            && self.may_use(&image)
-            && let Some((_, pin)) = self.store.pin(&image.id)
-        {
-            return Ok(Pulled::new(image, pin));
-        }
-        let key = self.key(name);
-        let pull = {
+    pub fn pull<'a>(
+        &'a self,
+        name: &'a Name,
+        anew: bool,
+    ) -> BoxFuture<'a, Result<Pulled, PullError>> {
+        Box::pin(async move {
+            let text = name.to_string();
+            if !anew
+                && let Some(image) = self.store.find(name.digest().unwrap_or(&text))
+                && self.may_use(&image)
+                && let Some((_, pin)) = self.store.pin(&image.id)
+            {
+                return Ok(Pulled::new(image, pin));
+            }
+            let key = self.key(name);
+            let pull = {
+                let mut under_way = self
+                    .under_way
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner);
+                Arc::clone(under_way.entry(key.clone()).or_default())
+            };
+            // Whoever came first brings it; should he go away, the next one goes on.
+            let image = pull
+                .image
+                .get_or_try_init(|| self.bring(name, &pull.progress));
+            let image = image.await.cloned();
             let mut under_way = self
                 .under_way
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            Arc::clone(under_way.entry(key.clone()).or_default())
-        };
-        // Whoever came first brings it; should he go away, the next one goes on.
-        let image = pull
-            .image
-            .get_or_try_init(|| self.bring(name, &pull.progress));
-        let image = image.await.cloned();
-        let mut under_way = self
-            .under_way
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if under_way
-            .get(&key)
-            .is_some_and(|there| Arc::ptr_eq(there, &pull))
-        {
-            under_way.remove(&key);
-        }
-        image
+            if under_way
+                .get(&key)
+                .is_some_and(|there| Arc::ptr_eq(there, &pull))
+            {
+                under_way.remove(&key);
+            }
+            image
+        })
     }
 
     async fn bring(

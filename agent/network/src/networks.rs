@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use allotment_proto::allot::{NetworkReport, NetworkUpdate};
+use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, OnceCell, watch};
 use tokio::task::JoinError;
 use tracing::info;
@@ -61,41 +62,46 @@ impl Networks {
     ///
     /// # Errors
     /// A sentence, when the folder or the range of addresses cannot be used.
-    pub async fn open(settings: Settings, live: &BTreeSet<String>) -> Result<Self, String> {
-        if settings.pool.length() > 24 {
-            return Err(format!(
-                "{} is too small for an agent's containers; give it a range of /24 or more",
-                settings.pool
-            ));
-        }
-        let store = Store::open(&settings.folder)?;
-        let records = store.records()?;
-        let has_tasks = !live.is_empty();
-        let cluster = settings.cluster.clone();
-        let cluster = cluster.map(|cluster| Cluster::open(cluster, &store, settings.pool));
-        let (live, dead) = records
-            .into_iter()
-            .partition(|(name, _)| live.contains(name));
-        let agent = Arc::new(Agent {
-            names: Names::of(store.folder()),
-            books: Mutex::new(Books::new(live, store.next())),
-            given_back: Notify::new(),
-            store,
-            settings,
-            range: OnceCell::new(),
-            firewall: Mutex::default(),
-            connections: Mutex::default(),
-            served: Mutex::default(),
-            namespaces: Mutex::default(),
-            spares: Mutex::default(),
-            resolver: OnceCell::new(),
-            cluster,
-        });
-        agent.resume(dead, has_tasks).await;
-        if agent.cluster.is_some() {
-            tokio::spawn(Agent::upkeep(Arc::downgrade(&agent)));
-        }
-        Ok(Self { agent })
+    pub fn open(
+        settings: Settings,
+        live: &BTreeSet<String>,
+    ) -> BoxFuture<'_, Result<Self, String>> {
+        Box::pin(async move {
+            if settings.pool.length() > 24 {
+                return Err(format!(
+                    "{} is too small for an agent's containers; give it a range of /24 or more",
+                    settings.pool
+                ));
+            }
+            let store = Store::open(&settings.folder)?;
+            let records = store.records()?;
+            let has_tasks = !live.is_empty();
+            let cluster = settings.cluster.clone();
+            let cluster = cluster.map(|cluster| Cluster::open(cluster, &store, settings.pool));
+            let (live, dead) = records
+                .into_iter()
+                .partition(|(name, _)| live.contains(name));
+            let agent = Arc::new(Agent {
+                names: Names::of(store.folder()),
+                books: Mutex::new(Books::new(live, store.next())),
+                given_back: Notify::new(),
+                store,
+                settings,
+                range: OnceCell::new(),
+                firewall: Mutex::default(),
+                connections: Mutex::default(),
+                served: Mutex::default(),
+                namespaces: Mutex::default(),
+                spares: Mutex::default(),
+                resolver: OnceCell::new(),
+                cluster,
+            });
+            agent.resume(dead, has_tasks).await;
+            if agent.cluster.is_some() {
+                tokio::spawn(Agent::upkeep(Arc::downgrade(&agent)));
+            }
+            Ok(Self { agent })
+        })
     }
 
     /// Makes the network namespace that `request` asks for.
@@ -104,42 +110,44 @@ impl Networks {
     ///
     /// # Errors
     /// A sentence that names what is in the way; nothing is left behind then.
-    pub async fn attach(&self, request: Request) -> Result<Attached, String> {
-        if !is_id(&request.container) {
-            return Err(format!(
-                "{:?} is not a valid container name",
-                request.container
-            ));
-        }
-        if request.scope.closed_for.is_some() {
-            if self.agent.cluster.is_none() {
-                return Err(
-                    "cannot close the container to other teams on an agent that runs with \
-                            --no-cluster-network; use another agent"
-                        .to_owned(),
-                );
-            }
-            if let Network::Named(name) = &request.network {
+    pub fn attach(&self, request: Request) -> BoxFuture<'_, Result<Attached, String>> {
+        Box::pin(async move {
+            if !is_id(&request.container) {
                 return Err(format!(
-                    "cannot close a container on the CNI network {name} to other teams; use the \
-                     bridge network"
+                    "{:?} is not a valid container name",
+                    request.container
                 ));
             }
-        }
-        match &request.network {
-            Network::None if !request.ports.is_empty() => Err(
-                "a container without a network has no ports to publish; use the bridge network"
-                    .to_owned(),
-            ),
-            Network::None => Ok(Attached {
-                namespace: kernel::isolate(None).await?,
-                addresses: Vec::new(),
-                gateway: None,
-                dns: Dns::default(),
-            }),
-            Network::Bridge => self.agent.bridge(&request).await,
-            Network::Named(name) => self.agent.plug(&request, name).await,
-        }
+            if request.scope.closed_for.is_some() {
+                if self.agent.cluster.is_none() {
+                    return Err(
+                        "cannot close the container to other teams on an agent that runs with \
+                                --no-cluster-network; use another agent"
+                            .to_owned(),
+                    );
+                }
+                if let Network::Named(name) = &request.network {
+                    return Err(format!(
+                        "cannot close a container on the CNI network {name} to other teams; use the \
+                         bridge network"
+                    ));
+                }
+            }
+            match &request.network {
+                Network::None if !request.ports.is_empty() => Err(
+                    "a container without a network has no ports to publish; use the bridge network"
+                        .to_owned(),
+                ),
+                Network::None => Ok(Attached {
+                    namespace: kernel::isolate(None).await?,
+                    addresses: Vec::new(),
+                    gateway: None,
+                    dns: Dns::default(),
+                }),
+                Network::Bridge => self.agent.bridge(&request).await,
+                Network::Named(name) => self.agent.plug(&request, name).await,
+            }
+        })
     }
 
     /// The network that an earlier agent attached for `request`; `None` if it must be attached anew.
@@ -149,12 +157,12 @@ impl Networks {
     ///
     /// # Errors
     /// As [`Networks::attach`].
-    pub async fn reattach(
-        &self,
-        request: &Request,
+    pub fn reattach<'a>(
+        &'a self,
+        request: &'a Request,
         namespace: Option<OwnedFd>,
-    ) -> Result<Option<Attached>, String> {
-        self.agent.reattach(request, namespace).await
+    ) -> BoxFuture<'a, Result<Option<Attached>, String>> {
+        Box::pin(async move { self.agent.reattach(request, namespace).await })
     }
 
     /// Takes everything back that [`Networks::attach`] gave, after the container's end.

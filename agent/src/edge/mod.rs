@@ -54,6 +54,7 @@ use std::time::Duration;
 use allotment_client::guard::Guard;
 use allotment_security::Incoming;
 use allotment_types::{Name, Resources};
+use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -167,7 +168,11 @@ pub struct Running {
 /// # Errors
 /// [`StartError`] when the settings contradict each other, the port is taken, the work folder
 /// cannot be used or a wanted isolation cannot be given.
-pub async fn start(mut config: Config) -> Result<Running, StartError> {
+pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
+    Box::pin(start_agent(config))
+}
+
+async fn start_agent(mut config: Config) -> Result<Running, StartError> {
     let started = clock::now();
     config.validate().map_err(StartError::Config)?;
     if nix::unistd::geteuid().is_root() {

@@ -8,6 +8,7 @@ use allotment_security::cutoff::is_grpc;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
@@ -105,78 +106,81 @@ impl Forwarder {
     }
 
     /// Sends the request to `leader` on behalf of its caller. `target` is the URI as it arrived.
-    pub(super) async fn send(
-        &self,
-        leader: &str,
-        door: &Door,
-        (head, target): (&Parts, &Uri),
+    pub(super) fn send<'a>(
+        &'a self,
+        leader: &'a str,
+        door: &'a Door,
+        (head, target): (&'a Parts, &'a Uri),
         body: Bytes,
-    ) -> Result<Response, Unanswered> {
-        let place = host_and_port(leader);
-        let via = HeaderValue::try_from(format!("1.1 {}", self.here)).ok();
-        let mut earlier = head.headers.get_all(&self.via).iter();
-        if earlier.any(|earlier| Some(earlier) == via.as_ref()) {
-            return Err(Unanswered::Failed(bad_gateway(format!(
-                "Detected proxying loop: this request already came through {}, which forwards to \
-                 {place}; check the --advertise URLs",
-                self.here
-            ))));
-        }
-        let mut request = Request::new(Body::from(body));
-        let path = target.path_and_query().map_or("/", |path| path.as_str());
-        *request.uri_mut() = format!("{leader}{path}").parse().map_err(|error| {
-            let why =
-                format!("the leader's URL {leader:?} is invalid ({error}); check its --advertise");
-            Unanswered::Failed(bad_gateway(why))
-        })?;
-        request.method_mut().clone_from(&head.method);
-        let headers = request.headers_mut();
-        headers.clone_from(&head.headers);
-        self.relay(headers, via.clone());
-        // The signature covers the host that the client addressed.
-        if sigv4::is_signed(head) {
-            let authority = || HeaderValue::try_from(target.authority()?.as_str()).ok();
-            let host = head.headers.get(header::HOST).cloned().or_else(authority);
-            headers.extend(host.map(|host| (header::HOST, host)));
-        }
-        // Without it the leader would see this process as the caller.
-        let caller = door.asked_by();
-        headers.insert(ASKED_BY, caller.unwrap_or(HeaderValue::from_static("")));
-        let pool = if is_grpc(&head.headers) {
-            headers.insert(header::TE, HeaderValue::from_static("trailers"));
-            &self.grpc
-        } else {
-            &self.http
-        };
-        let limit = self.timeout.unwrap_or(Duration::MAX);
-        let response = tokio::time::timeout(limit, pool.request(request)).await;
-        let mut response = match response {
-            Ok(Ok(response)) => response,
-            Ok(Err(error)) if error.is_connect() => {
-                return Err(Unanswered::NotReached(bad_gateway(format!(
-                    "the leader at {place} cannot be reached from the standby at {}; try again \
-                     when its lease has expired and another process has taken over",
+    ) -> BoxFuture<'a, Result<Response, Unanswered>> {
+        Box::pin(async move {
+            let place = host_and_port(leader);
+            let via = HeaderValue::try_from(format!("1.1 {}", self.here)).ok();
+            let mut earlier = head.headers.get_all(&self.via).iter();
+            if earlier.any(|earlier| Some(earlier) == via.as_ref()) {
+                return Err(Unanswered::Failed(bad_gateway(format!(
+                    "Detected proxying loop: this request already came through {}, which forwards to \
+                     {place}; check the --advertise URLs",
                     self.here
                 ))));
             }
-            Ok(Err(_)) => {
-                return Err(Unanswered::Failed(bad_gateway(format!(
-                    "the connection to the leader at {place} broke: the request may have been \
-                     applied, so check before retrying"
-                ))));
-            }
-            Err(_) => {
+            let mut request = Request::new(Body::from(body));
+            let path = target.path_and_query().map_or("/", |path| path.as_str());
+            *request.uri_mut() = format!("{leader}{path}").parse().map_err(|error| {
                 let why = format!(
-                    "the leader at {place} did not respond within {} s: the request may still be \
-                     applied, so check before retrying",
-                    limit.as_secs()
+                    "the leader's URL {leader:?} is invalid ({error}); check its --advertise"
                 );
-                let failure = Failure::new(StatusCode::GATEWAY_TIMEOUT, why);
-                return Err(Unanswered::Failed(failure));
+                Unanswered::Failed(bad_gateway(why))
+            })?;
+            request.method_mut().clone_from(&head.method);
+            let headers = request.headers_mut();
+            headers.clone_from(&head.headers);
+            self.relay(headers, via.clone());
+            // The signature covers the host that the client addressed.
+            if sigv4::is_signed(head) {
+                let authority = || HeaderValue::try_from(target.authority()?.as_str()).ok();
+                let host = head.headers.get(header::HOST).cloned().or_else(authority);
+                headers.extend(host.map(|host| (header::HOST, host)));
             }
-        };
-        self.relay(response.headers_mut(), via);
-        Ok(response.map(Body::new))
+            // Without it the leader would see this process as the caller.
+            let caller = door.asked_by();
+            headers.insert(ASKED_BY, caller.unwrap_or(HeaderValue::from_static("")));
+            let pool = if is_grpc(&head.headers) {
+                headers.insert(header::TE, HeaderValue::from_static("trailers"));
+                &self.grpc
+            } else {
+                &self.http
+            };
+            let limit = self.timeout.unwrap_or(Duration::MAX);
+            let response = tokio::time::timeout(limit, pool.request(request)).await;
+            let mut response = match response {
+                Ok(Ok(response)) => response,
+                Ok(Err(error)) if error.is_connect() => {
+                    return Err(Unanswered::NotReached(bad_gateway(format!(
+                        "the leader at {place} cannot be reached from the standby at {}; try again \
+                         when its lease has expired and another process has taken over",
+                        self.here
+                    ))));
+                }
+                Ok(Err(_)) => {
+                    return Err(Unanswered::Failed(bad_gateway(format!(
+                        "the connection to the leader at {place} broke: the request may have been \
+                         applied, so check before retrying"
+                    ))));
+                }
+                Err(_) => {
+                    let why = format!(
+                        "the leader at {place} did not respond within {} s: the request may still be \
+                         applied, so check before retrying",
+                        limit.as_secs()
+                    );
+                    let failure = Failure::new(StatusCode::GATEWAY_TIMEOUT, why);
+                    return Err(Unanswered::Failed(failure));
+                }
+            };
+            self.relay(response.headers_mut(), via);
+            Ok(response.map(Body::new))
+        })
     }
 
     fn relay(&self, headers: &mut HeaderMap, via: Option<HeaderValue>) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_client::enroll::{leader_known_to, renew};
+use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -94,22 +95,24 @@ pub async fn serve<S: Service>(
 }
 
 /// Renews a certificate from `allot login`, which names no host, so that HTTPS clients accept it.
-async fn certify_host(credentials: &Credentials, url: &str) {
-    let uri = url.parse::<http::Uri>().unwrap_or_default();
-    let hosts = uri.host().into_iter().chain(["localhost", "127.0.0.1"]);
-    credentials.set_hosts(hosts.map(str::to_owned).collect());
-    let leader = loop {
-        match leader_known_to(credentials).await {
-            Ok(leader) => break leader,
-            Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
+fn certify_host<'a>(credentials: &'a Credentials, url: &'a str) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let uri = url.parse::<http::Uri>().unwrap_or_default();
+        let hosts = uri.host().into_iter().chain(["localhost", "127.0.0.1"]);
+        credentials.set_hosts(hosts.map(str::to_owned).collect());
+        let leader = loop {
+            match leader_known_to(credentials).await {
+                Ok(leader) => break leader,
+                Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
+            }
+        };
+        if let Err(reason) = renew(credentials, leader, credentials.hosts()).await {
+            warn!(
+                reason,
+                "cannot add this host to the certificate; HTTPS clients may reject it"
+            );
         }
-    };
-    if let Err(reason) = renew(credentials, leader, credentials.hosts()).await {
-        warn!(
-            reason,
-            "cannot add this host to the certificate; HTTPS clients may reject it"
-        );
-    }
+    })
 }
 
 /// Sets the final status, also after a panic.

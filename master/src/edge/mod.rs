@@ -47,6 +47,7 @@ use allotment_raft::store::StoreError;
 use allotment_security::{Credentials, Incoming, Invitation};
 use axum::Router;
 use axum::middleware::from_fn_with_state;
+use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tonic::transport::Server;
@@ -200,6 +201,25 @@ pub async fn start_with_page(
     make: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
     page: impl FnOnce(Mount) -> Router,
 ) -> Result<Running, StartError> {
+    let (mount, serve) = prepare_boxed(config, make).await?;
+    serve(page(mount)).await
+}
+
+/// Starts the server of a prepared master, given the web UI's routes.
+type Serve = Box<dyn FnOnce(Router) -> BoxFuture<'static, Result<Running, StartError>> + Send>;
+
+/// Neither generic nor `async`, so that the server is compiled here and not in each caller's crate.
+fn prepare_boxed(
+    config: Config,
+    make: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
+) -> BoxFuture<'static, Result<(Mount, Serve), StartError>> {
+    Box::pin(prepare(config, make))
+}
+
+async fn prepare(
+    config: Config,
+    make: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
+) -> Result<(Mount, Serve), StartError> {
     config.validate().map_err(StartError::Config)?;
     let mut config = config;
     let Opened {
@@ -329,45 +349,48 @@ pub async fn start_with_page(
     let relay = relay::RelayService::server(service.clone(), relay::Ports::new(&config, &host));
     let routes = http::router(schedulers, masters, access, api);
     let gated = routes.route_service(relay::PATH, relay).layer(gate.clone());
-    let page = page(Mount {
+    let mount = Mount {
         core: service,
         security,
         view: handle.view.clone(),
         gated: gated.clone(),
-    });
-    let router = gated.merge(page.layer(gate));
-    let routes = tonic::service::Routes::from(router);
-    let incoming = Incoming::new(listener, certificates);
-    let serving = Server::builder()
-        .accept_http1(true)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .add_routes(routes)
-        .serve_with_incoming_shutdown(incoming, async {
-            // Dropping the sender stops the server, too.
-            let _ = asked_to_stop.await;
-        });
-    let server = tokio::spawn(serving);
-    let mut running = Running {
-        url: format!("http://{address}"),
-        secret,
-        events,
-        handle,
-        handover,
-        shutdown: Some(shutdown),
-        core,
-        replica,
-        server,
-        keeper: tokio::spawn(keeper.run()),
-        _raft: raft,
     };
-    if alone && let Err(error) = running.led().await {
-        running.close_port().await;
-        return Err(error);
-    }
-    Ok(running)
+    let serve = move |page: Router| async move {
+        let router = gated.merge(page.layer(gate));
+        let routes = tonic::service::Routes::from(router);
+        let incoming = Incoming::new(listener, certificates);
+        let serving = Server::builder()
+            .accept_http1(true)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+            .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+            .add_routes(routes)
+            .serve_with_incoming_shutdown(incoming, async {
+                // Dropping the sender stops the server, too.
+                let _ = asked_to_stop.await;
+            });
+        let server = tokio::spawn(serving);
+        let mut running = Running {
+            url: format!("http://{address}"),
+            secret,
+            events,
+            handle,
+            handover,
+            shutdown: Some(shutdown),
+            core,
+            replica,
+            server,
+            keeper: tokio::spawn(keeper.run()),
+            _raft: raft,
+        };
+        if alone && let Err(error) = running.led().await {
+            running.close_port().await;
+            return Err(error);
+        }
+        Ok(running)
+    };
+    Ok((mount, Box::new(|page| Box::pin(serve(page)))))
 }
 
 /// This master's certificate, beside the registry.

@@ -40,6 +40,7 @@ mod words;
 use std::process::ExitCode;
 
 use allotment_proto::allot::{JobId, JobView, ReadJobLogRequest, ShowJobRequest};
+use futures_util::future::LocalBoxFuture;
 
 use crate::client::{Failure, Output, one, spool};
 use crate::submit::branches::VERSION;
@@ -110,7 +111,16 @@ const COMMON: &[(&str, Takes)] = &[
 ];
 
 /// Runs a command with the arguments that follow its name, and returns its exit code.
-pub async fn run(
+pub fn run<'a>(
+    tool: Tool,
+    arguments: Vec<String>,
+    connector: &'a dyn Connector,
+    output: &'a dyn Output,
+) -> LocalBoxFuture<'a, anyhow::Result<ExitCode>> {
+    Box::pin(run_tool(tool, arguments, connector, output))
+}
+
+async fn run_tool(
     tool: Tool,
     arguments: Vec<String>,
     connector: &dyn Connector,

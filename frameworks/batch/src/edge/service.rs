@@ -9,6 +9,7 @@ use allotment_framework_sdk::runtime::{
 use allotment_framework_sdk::{self as sdk, Sandboxes, Task};
 use allotment_security::accounts;
 use anyhow::{Context as _, anyhow};
+use futures_util::future::BoxFuture;
 
 use super::chirp::Tokens;
 use super::database::{Database, Directory};
@@ -37,45 +38,47 @@ pub const DESCRIPTOR: Descriptor = Descriptor {
 ///
 /// # Errors
 /// The settings are invalid, the data directory cannot be used, or the port is taken.
-pub async fn start(config: Config) -> Result<Running, StartError> {
-    let valid = config.validate();
-    valid.map_err(|error| StartError::Framework(error.into()))?;
-    let name = Store::name(&config.data_dir).map_err(|error| {
-        let directory = config.data_dir.display();
-        StartError::Framework(anyhow!(
-            "cannot use the data directory {directory}: {error}"
-        ))
-    })?;
-    let subscription = sdk::Config {
-        masters: config.masters.clone(),
-        name: config.name.clone(),
-        user: config.user.clone(),
-        roles: vec![config.role.clone()],
-        failover_timeout: FAILOVER_TIMEOUT,
-        suppressed: true,
-        // Jobs may ask for GPUs, and allow revocable cores.
-        capabilities: [sdk::Capability::Gpus, sdk::Capability::Revocable].into(),
-        // A turn acknowledges and launches thousands of tasks without waiting for room.
-        calls_max: 65_536,
-        ..sdk::Config::default()
-    };
-    let process = runtime::Config {
-        role_if_new: config.role_if_new.clone(),
-        advertised_url: config.advertised_url.clone(),
-        credentials: config.credentials.clone(),
-        leader_lease: config.leader_lease,
-        alone: config.alone,
-        election_key: format!("leader/{name}"),
-        cluster: Store::cluster(&config.data_dir),
-        // A commit needs no master, and that of a large submission can take long.
-        response_timeout: None,
-        ..runtime::Config::new(subscription, config.listen)
-    };
-    let directory = Directory {
-        path: config.data_dir.clone(),
-        history_max: config.history_max,
-    };
-    runtime::serve(Queue { config }, directory, process).await
+pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
+    Box::pin(async move {
+        let valid = config.validate();
+        valid.map_err(|error| StartError::Framework(error.into()))?;
+        let name = Store::name(&config.data_dir).map_err(|error| {
+            let directory = config.data_dir.display();
+            StartError::Framework(anyhow!(
+                "cannot use the data directory {directory}: {error}"
+            ))
+        })?;
+        let subscription = sdk::Config {
+            masters: config.masters.clone(),
+            name: config.name.clone(),
+            user: config.user.clone(),
+            roles: vec![config.role.clone()],
+            failover_timeout: FAILOVER_TIMEOUT,
+            suppressed: true,
+            // Jobs may ask for GPUs, and allow revocable cores.
+            capabilities: [sdk::Capability::Gpus, sdk::Capability::Revocable].into(),
+            // A turn acknowledges and launches thousands of tasks without waiting for room.
+            calls_max: 65_536,
+            ..sdk::Config::default()
+        };
+        let process = runtime::Config {
+            role_if_new: config.role_if_new.clone(),
+            advertised_url: config.advertised_url.clone(),
+            credentials: config.credentials.clone(),
+            leader_lease: config.leader_lease,
+            alone: config.alone,
+            election_key: format!("leader/{name}"),
+            cluster: Store::cluster(&config.data_dir),
+            // A commit needs no master, and that of a large submission can take long.
+            response_timeout: None,
+            ..runtime::Config::new(subscription, config.listen)
+        };
+        let directory = Directory {
+            path: config.data_dir.clone(),
+            history_max: config.history_max,
+        };
+        runtime::serve(Queue { config }, directory, process).await
+    })
 }
 
 #[derive(Debug)]

@@ -27,6 +27,7 @@ use allotment_framework_sdk::security::Material;
 use allotment_framework_sdk::{Call, Cluster};
 use anyhow::anyhow;
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use ring::hmac;
 
 use self::code::Archives;
@@ -80,29 +81,31 @@ impl From<Launch> for Config {
 ///
 /// # Errors
 /// The settings are invalid, or the port is taken.
-pub async fn start(config: Config) -> Result<Running, StartError> {
-    let launch = config.launch.clone();
-    let subscription = allotment_framework_sdk::Config {
-        masters: launch.masters,
-        name: Functions::NAME.to_owned(),
-        user: launch.user,
-        roles: vec![launch.role],
-        failover_timeout: Duration::from_secs(3600),
-        suppressed: true,
-        ..Default::default()
-    };
-    let process = runtime::Config {
-        role_if_new: launch.role_if_new,
-        advertised_url: launch.advertised_url,
-        credentials: launch.credentials,
-        leader_lease: launch.leader_lease,
-        alone: launch.is_local,
-        cluster: database::cluster(&launch.data_dir),
-        // A call takes as long as its function, and the core limits its wait.
-        response_timeout: None,
-        ..runtime::Config::new(subscription, launch.listen)
-    };
-    runtime::serve(Functions { config }, launch.data_dir, process).await
+pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
+    Box::pin(async move {
+        let launch = config.launch.clone();
+        let subscription = allotment_framework_sdk::Config {
+            masters: launch.masters,
+            name: Functions::NAME.to_owned(),
+            user: launch.user,
+            roles: vec![launch.role],
+            failover_timeout: Duration::from_secs(3600),
+            suppressed: true,
+            ..Default::default()
+        };
+        let process = runtime::Config {
+            role_if_new: launch.role_if_new,
+            advertised_url: launch.advertised_url,
+            credentials: launch.credentials,
+            leader_lease: launch.leader_lease,
+            alone: launch.is_local,
+            cluster: database::cluster(&launch.data_dir),
+            // A call takes as long as its function, and the core limits its wait.
+            response_timeout: None,
+            ..runtime::Config::new(subscription, launch.listen)
+        };
+        runtime::serve(Functions { config }, launch.data_dir, process).await
+    })
 }
 
 #[derive(Debug)]

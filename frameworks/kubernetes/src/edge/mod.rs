@@ -25,6 +25,7 @@ use allotment_framework_sdk::runtime::{
 };
 use allotment_framework_sdk::{AgentId, Capability, Cluster, Event, Sandboxes, Scheduler};
 use anyhow::Context as _;
+use futures_util::future::BoxFuture;
 
 pub use self::login::Login;
 use crate::NAME;
@@ -47,32 +48,34 @@ pub struct Config {
 ///
 /// # Errors
 /// The settings are invalid, or a port is taken.
-pub async fn start(config: Config) -> Result<Running, StartError> {
-    let service = Kubernetes::new(&config)
-        .await
-        .map_err(StartError::Framework)?;
-    let launch = config.launch;
-    // Pods then run as their teams' accounts, and a service account may always name itself.
-    let account = launch.credentials.material().and_then(|it| it.identity());
-    let subscription = allotment_framework_sdk::Config {
-        masters: launch.masters,
-        name: NAME.to_owned(),
-        user: account.map_or(launch.user, |it| it.principal().to_owned()),
-        roles: vec![launch.role_if_new.unwrap_or(launch.role)],
-        failover_timeout: FAILOVER_TIMEOUT,
-        capabilities: BTreeSet::from([Capability::Shared, Capability::Gpus]),
-        suppressed: true,
-        ..Default::default()
-    };
-    let process = runtime::Config {
-        advertised_url: launch.advertised_url,
-        credentials: launch.credentials,
-        leader_lease: launch.leader_lease,
-        // Its ports on the control plane's host exclude a second process.
-        alone: true,
-        ..runtime::Config::new(subscription, launch.listen)
-    };
-    runtime::serve(service, (), process).await
+pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
+    Box::pin(async move {
+        let service = Kubernetes::new(&config)
+            .await
+            .map_err(StartError::Framework)?;
+        let launch = config.launch;
+        // Pods then run as their teams' accounts, and a service account may always name itself.
+        let account = launch.credentials.material().and_then(|it| it.identity());
+        let subscription = allotment_framework_sdk::Config {
+            masters: launch.masters,
+            name: NAME.to_owned(),
+            user: account.map_or(launch.user, |it| it.principal().to_owned()),
+            roles: vec![launch.role_if_new.unwrap_or(launch.role)],
+            failover_timeout: FAILOVER_TIMEOUT,
+            capabilities: BTreeSet::from([Capability::Shared, Capability::Gpus]),
+            suppressed: true,
+            ..Default::default()
+        };
+        let process = runtime::Config {
+            advertised_url: launch.advertised_url,
+            credentials: launch.credentials,
+            leader_lease: launch.leader_lease,
+            // Its ports on the control plane's host exclude a second process.
+            alone: true,
+            ..runtime::Config::new(subscription, launch.listen)
+        };
+        runtime::serve(service, (), process).await
+    })
 }
 
 struct Kubernetes {

@@ -8,6 +8,7 @@ mod keys;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures_util::future::BoxFuture;
 use ipnet::Ipv4Net;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde::{Deserialize, Serialize};
@@ -118,13 +119,15 @@ pub fn kubeconfig(server: &str, authority: &str, namespace: &str, user: &Value) 
 }
 
 /// A client for the server in a kubeconfig.
-pub(crate) async fn client(kubeconfig: &str) -> anyhow::Result<kube::Client> {
-    let file = Kubeconfig::from_yaml(kubeconfig)?;
-    let mut config =
-        kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
-    // Like Allotment's other connections, these ignore HTTPS_PROXY. Callers do their own retries.
-    (config.proxy_url, config.default_retry) = (None, false);
-    Ok(config.try_into()?)
+pub(crate) fn client(kubeconfig: &str) -> BoxFuture<'_, anyhow::Result<kube::Client>> {
+    Box::pin(async move {
+        let file = Kubeconfig::from_yaml(kubeconfig)?;
+        let mut config =
+            kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
+        // Like Allotment's other connections, these ignore HTTPS_PROXY. Callers do their own retries.
+        (config.proxy_url, config.default_retry) = (None, false);
+        Ok(config.try_into()?)
+    })
 }
 
 impl Installation {
@@ -141,39 +144,41 @@ impl Installation {
     ///
     /// # Errors
     /// The stored keys are damaged.
-    pub async fn unready(&self) -> anyhow::Result<Option<String>> {
-        let client = client(&self.admin_kubeconfig()?.to_string()).await?;
-        let checks = [
-            ("/readyz", "ok", "the API server is not ready"),
-            (
-                "/api/v1/namespaces/default/serviceaccounts/default",
-                "",
-                "the controller manager is not running",
-            ),
-            (
-                "/api/v1/namespaces/default/configmaps/kube-root-ca.crt",
-                "",
-                "the controller manager is not running",
-            ),
-            (
-                "/apis/storage.k8s.io/v1/storageclasses",
-                "provisioner",
-                "the framework is not running",
-            ),
-            (
-                "/api/v1/nodes",
-                "AgentActive",
-                "no agent is a node; upgrade the agents, and run them as root",
-            ),
-        ];
-        for (path, expected, problem) in checks {
-            let request = client.request_text(http::Request::get(path).body(Vec::new())?);
-            match tokio::time::timeout(std::time::Duration::from_secs(5), request).await {
-                Ok(Ok(body)) if body.contains(expected) => {}
-                _ => return Ok(Some(problem.to_owned())),
+    pub fn unready(&self) -> BoxFuture<'_, anyhow::Result<Option<String>>> {
+        Box::pin(async move {
+            let client = client(&self.admin_kubeconfig()?.to_string()).await?;
+            let checks = [
+                ("/readyz", "ok", "the API server is not ready"),
+                (
+                    "/api/v1/namespaces/default/serviceaccounts/default",
+                    "",
+                    "the controller manager is not running",
+                ),
+                (
+                    "/api/v1/namespaces/default/configmaps/kube-root-ca.crt",
+                    "",
+                    "the controller manager is not running",
+                ),
+                (
+                    "/apis/storage.k8s.io/v1/storageclasses",
+                    "provisioner",
+                    "the framework is not running",
+                ),
+                (
+                    "/api/v1/nodes",
+                    "AgentActive",
+                    "no agent is a node; upgrade the agents, and run them as root",
+                ),
+            ];
+            for (path, expected, problem) in checks {
+                let request = client.request_text(http::Request::get(path).body(Vec::new())?);
+                match tokio::time::timeout(std::time::Duration::from_secs(5), request).await {
+                    Ok(Ok(body)) if body.contains(expected) => {}
+                    _ => return Ok(Some(problem.to_owned())),
+                }
             }
-        }
-        Ok(None)
+            Ok(None)
+        })
     }
 }
 

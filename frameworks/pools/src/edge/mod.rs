@@ -15,6 +15,7 @@ use allotment_framework_sdk::runtime::{
     StartError, Term,
 };
 use anyhow::Context as _;
+use futures_util::future::BoxFuture;
 
 use self::command::Providers;
 use crate::core::{Core, Effect, Notice, Settings};
@@ -61,29 +62,31 @@ impl From<Launch> for Config {
 ///
 /// # Errors
 /// The settings are invalid, or the port is taken.
-pub async fn start(config: Config) -> Result<Running, StartError> {
-    let providers = Arc::new(providers(&config).map_err(StartError::Framework)?);
-    let launch = config.launch.clone();
-    // It runs no tasks, and a service account may always name itself as the user.
-    let account = launch.credentials.material().and_then(|it| it.identity());
-    let subscription = allotment_framework_sdk::Config {
-        masters: launch.masters,
-        name: Pools::NAME.to_owned(),
-        user: account.map_or(launch.user, |it| it.principal().to_owned()),
-        roles: vec![launch.role],
-        failover_timeout: Duration::from_secs(3600),
-        suppressed: true,
-        ..Default::default()
-    };
-    let process = runtime::Config {
-        role_if_new: launch.role_if_new,
-        advertised_url: launch.advertised_url,
-        credentials: launch.credentials,
-        leader_lease: launch.leader_lease,
-        alone: launch.is_local,
-        ..runtime::Config::new(subscription, launch.listen)
-    };
-    runtime::serve(Pools { config, providers }, (), process).await
+pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
+    Box::pin(async move {
+        let providers = Arc::new(providers(&config).map_err(StartError::Framework)?);
+        let launch = config.launch.clone();
+        // It runs no tasks, and a service account may always name itself as the user.
+        let account = launch.credentials.material().and_then(|it| it.identity());
+        let subscription = allotment_framework_sdk::Config {
+            masters: launch.masters,
+            name: Pools::NAME.to_owned(),
+            user: account.map_or(launch.user, |it| it.principal().to_owned()),
+            roles: vec![launch.role],
+            failover_timeout: Duration::from_secs(3600),
+            suppressed: true,
+            ..Default::default()
+        };
+        let process = runtime::Config {
+            role_if_new: launch.role_if_new,
+            advertised_url: launch.advertised_url,
+            credentials: launch.credentials,
+            leader_lease: launch.leader_lease,
+            alone: launch.is_local,
+            ..runtime::Config::new(subscription, launch.listen)
+        };
+        runtime::serve(Pools { config, providers }, (), process).await
+    })
 }
 
 fn providers(config: &Config) -> anyhow::Result<Providers> {

@@ -26,6 +26,7 @@ use allotment_framework_sdk::security::SecretReader;
 use allotment_framework_sdk::{Call, Capability, Event, Extras, Scheduler, Task};
 use allotment_images::Tags;
 use axum::response::{IntoResponse as _, Response};
+use futures_util::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 use tracing::{debug, warn};
@@ -67,42 +68,47 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
 ///
 /// # Errors
 /// As [`start`].
-pub async fn start_with(config: Config, tags: Option<Tags>) -> Result<Running, StartError> {
-    let valid = config.validate();
-    valid.map_err(|error| StartError::Framework(error.into()))?;
-    let masters: Vec<String> = config.master.split(',').map(str::to_owned).collect();
-    let stored = SecretReader::new(config.credentials.clone(), masters.clone());
-    let registries = Registries::new(tags);
-    let services = Services {
-        settings: Settings {
-            asks_tags: registries.can_be_asked(),
-            ..Settings::from(&config)
-        },
-        secrets: Secrets::new(Some(stored), config.secrets_dir),
-        registries,
-        hub: Hub::new(),
-        probe_slots: Arc::new(Semaphore::new(PROBES_MAX)),
-        probes: Counter::default(),
-    };
-    let subscription = allotment_framework_sdk::Config {
-        masters,
-        name: config.name,
-        user: config.user,
-        roles: vec![config.role],
-        failover_timeout: config.failover_timeout,
-        suppressed: true,
-        capabilities: [Capability::Gpus, Capability::RegionAware].into(),
-        ..Default::default()
-    };
-    let process = runtime::Config {
-        role_if_new: config.role_if_new,
-        advertised_url: config.advertised_url,
-        credentials: config.credentials,
-        leader_lease: config.leader_lease,
-        alone: config.alone,
-        ..runtime::Config::new(subscription, SocketAddr::new(config.ip, config.port))
-    };
-    runtime::serve(services, (), process).await
+pub fn start_with(
+    config: Config,
+    tags: Option<Tags>,
+) -> BoxFuture<'static, Result<Running, StartError>> {
+    Box::pin(async move {
+        let valid = config.validate();
+        valid.map_err(|error| StartError::Framework(error.into()))?;
+        let masters: Vec<String> = config.master.split(',').map(str::to_owned).collect();
+        let stored = SecretReader::new(config.credentials.clone(), masters.clone());
+        let registries = Registries::new(tags);
+        let services = Services {
+            settings: Settings {
+                asks_tags: registries.can_be_asked(),
+                ..Settings::from(&config)
+            },
+            secrets: Secrets::new(Some(stored), config.secrets_dir),
+            registries,
+            hub: Hub::new(),
+            probe_slots: Arc::new(Semaphore::new(PROBES_MAX)),
+            probes: Counter::default(),
+        };
+        let subscription = allotment_framework_sdk::Config {
+            masters,
+            name: config.name,
+            user: config.user,
+            roles: vec![config.role],
+            failover_timeout: config.failover_timeout,
+            suppressed: true,
+            capabilities: [Capability::Gpus, Capability::RegionAware].into(),
+            ..Default::default()
+        };
+        let process = runtime::Config {
+            role_if_new: config.role_if_new,
+            advertised_url: config.advertised_url,
+            credentials: config.credentials,
+            leader_lease: config.leader_lease,
+            alone: config.alone,
+            ..runtime::Config::new(subscription, SocketAddr::new(config.ip, config.port))
+        };
+        runtime::serve(services, (), process).await
+    })
 }
 
 #[derive(Debug)]

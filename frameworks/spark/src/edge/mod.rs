@@ -16,6 +16,7 @@ use allotment_framework_sdk::runtime::{
 };
 use allotment_framework_sdk::security::Door;
 use axum::response::{IntoResponse as _, Response};
+use futures_util::future::BoxFuture;
 
 pub use self::http::Site;
 use self::token::Signer;
@@ -40,19 +41,21 @@ pub const DESCRIPTOR: Descriptor = Descriptor {
 ///
 /// # Errors
 /// The settings are invalid, or the port is taken.
-pub async fn start(config: Config) -> Result<Running, StartError> {
-    let valid = config.validate();
-    valid.map_err(|error| StartError::Framework(error.into()))?;
-    let process = runtime::Config {
-        role_if_new: config.role_if_new.clone(),
-        advertised_url: config.advertised_url.clone(),
-        credentials: config.credentials.clone(),
-        leader_lease: config.leader_lease,
-        alone: config.alone,
-        response_timeout: Some(RESPONSE_TIMEOUT),
-        ..runtime::Config::new(config.subscription(), config.listen)
-    };
-    runtime::serve(Spark { config }, (), process).await
+pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
+    Box::pin(async move {
+        let valid = config.validate();
+        valid.map_err(|error| StartError::Framework(error.into()))?;
+        let process = runtime::Config {
+            role_if_new: config.role_if_new.clone(),
+            advertised_url: config.advertised_url.clone(),
+            credentials: config.credentials.clone(),
+            leader_lease: config.leader_lease,
+            alone: config.alone,
+            response_timeout: Some(RESPONSE_TIMEOUT),
+            ..runtime::Config::new(config.subscription(), config.listen)
+        };
+        runtime::serve(Spark { config }, (), process).await
+    })
 }
 
 #[derive(Debug)]

@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use allotment_proto::allot::JobView;
 use anyhow::Context as _;
+use futures_util::future::LocalBoxFuture;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
@@ -142,7 +143,15 @@ struct Driver<'a> {
 }
 
 /// Runs the graph to its end; its exit code.
-pub async fn run(
+pub fn run(
+    ctx: &dyn Connect,
+    output: Arc<dyn Output>,
+    args: Args,
+) -> LocalBoxFuture<'_, anyhow::Result<ExitCode>> {
+    Box::pin(run_dag(ctx, output, args))
+}
+
+async fn run_dag(
     ctx: &dyn Connect,
     output: Arc<dyn Output>,
     mut args: Args,
