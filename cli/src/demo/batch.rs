@@ -9,20 +9,18 @@ use super::story::{Heard, Story};
 use crate::rpc::{self, Peer};
 
 /// Submits the counting jobs, then the merging one, and checks the merged count.
-pub(crate) async fn tell(story: &mut Story) -> anyhow::Result<()> {
-    story
-        .screen
-        .section("Batch jobs: examples/wordcount.sub, one job for each part of a text");
+pub(crate) async fn tell(story: &mut Story) {
+    story.screen.begin_act(
+        "Batch",
+        "examples/wordcount.sub, one job for each part of a text",
+    );
     story.tells_tasks = false;
-    let outcome = count(story).await;
+    let result = count(story).await;
     story.tells_tasks = true;
-    if let Err(error) = outcome {
-        story.screen.check(Err(format!("{error:#}")));
-    }
-    Ok(())
+    story.screen.end_act(result);
 }
 
-async fn count(story: &mut Story) -> anyhow::Result<()> {
+async fn count(story: &mut Story) -> anyhow::Result<String> {
     let jobs = submit(story, "wordcount.sub", "counting jobs finished").await?;
     story.screen.check(Ok(format!(
         "{jobs} jobs each counted their part exactly once"
@@ -30,8 +28,8 @@ async fn count(story: &mut Story) -> anyhow::Result<()> {
     submit(story, "wordcount-merge.sub", "merge job finished").await?;
     let merged = files::merged_count(story.folder())?;
     let direct = files::direct_count();
+    let words: u64 = direct.values().sum();
     story.screen.check(if merged == direct {
-        let words: u64 = direct.values().sum();
         let top = files::most_frequent(&direct, 3);
         Ok(format!(
             "the merged count matches a direct count: {words} words, {} distinct, most frequent: \
@@ -58,7 +56,9 @@ async fn count(story: &mut Story) -> anyhow::Result<()> {
             said(&direct)
         ))
     });
-    Ok(())
+    Ok(format!(
+        "{jobs} jobs counted {words} words, and a direct count agrees"
+    ))
 }
 
 /// Submits a file and waits until all its jobs have ended well; returns how many there were.

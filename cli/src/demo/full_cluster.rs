@@ -18,17 +18,17 @@ const JOBS_EACH: usize = 400;
 
 /// Fills the cluster, starts the service, checks the queue and removes the jobs.
 pub(crate) async fn tell(story: &mut Story) {
-    story
-        .screen
-        .section("A full cluster: a service arrives behind a long queue of jobs");
+    story.screen.begin_act(
+        "Full cluster",
+        "a service arrives behind a long queue of jobs",
+    );
     story.tells_tasks = false;
-    if let Err(error) = run(story).await {
-        story.screen.check(Err(format!("{error:#}")));
-    }
+    let result = run(story).await;
+    story.screen.end_act(result);
     story.tells_tasks = true;
 }
 
-async fn run(story: &mut Story) -> anyhow::Result<()> {
+async fn run(story: &mut Story) -> anyhow::Result<String> {
     write_files(story)?;
     let printed = story.command(&["job", "submit", "backlog.sub"]).await?;
     let cluster = cluster_of(&printed)
@@ -38,7 +38,7 @@ async fn run(story: &mut Story) -> anyhow::Result<()> {
     outcome
 }
 
-async fn start_service(story: &mut Story) -> anyhow::Result<()> {
+async fn start_service(story: &mut Story) -> anyhow::Result<String> {
     let mut operator = story.ctx.operator().await?;
     let filling = async {
         loop {
@@ -54,18 +54,15 @@ async fn start_service(story: &mut Story) -> anyhow::Result<()> {
     story.screen.check(Ok(format!(
         "no agent has room for another job, and {waiting} jobs are waiting"
     )));
-    let n_instances = story.instances.len();
     service::serves(story, "api", 1).await?;
-    ensure!(
-        story.instances.len() > n_instances,
-        "the service did not start on the full cluster"
-    );
     let waiting = count_waiting(story).await?;
     ensure!(waiting > 0, "the service started only after the last job");
-    story.screen.check(Ok(format!(
-        "the service started without preemption while {waiting} jobs are still waiting"
-    )));
-    Ok(())
+    story
+        .screen
+        .check(Ok(format!("{waiting} jobs are still waiting")));
+    Ok(format!(
+        "a service started ahead of {waiting} waiting jobs, without preemption"
+    ))
 }
 
 fn is_full(agent: &AgentView) -> bool {

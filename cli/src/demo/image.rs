@@ -19,20 +19,28 @@ const NEEDED: [&str; 2] = ["filesystem/linux", "namespaces"];
 const PAGE: &str = "hello from a container image\n";
 
 /// Makes the image, serves it, and runs an app from it; says why where this machine cannot.
-pub(crate) async fn tell(story: &mut Story) -> anyhow::Result<()> {
-    story
-        .screen
-        .section("The service in a container image built from this executable");
-    if let Err(why) = can_isolate(story).await? {
-        story.screen.say(&format!("skipped: {why}"));
-        return Ok(());
-    }
+pub(crate) async fn tell(story: &mut Story) {
+    story.screen.begin_act(
+        "Container",
+        "the service in an image built from this executable",
+    );
+    let result = match can_isolate(story).await {
+        Ok(Ok(())) => run(story).await,
+        Ok(Err(why)) => return story.screen.skip_act(&why),
+        Err(error) => Err(error),
+    };
+    story.screen.end_act(result);
+}
+
+async fn run(story: &mut Story) -> anyhow::Result<String> {
     let made = tokio::task::spawn_blocking(make).await?;
     let image = made.context("cannot build an image from this executable")?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let name = format!("{}/allotment/web:1", listener.local_addr()?);
     tokio::spawn(image.serve(listener));
-    story.screen.say(&format!("a local registry serves {name}"));
+    story
+        .screen
+        .detail(&format!("a local registry serves {name}"));
     let app = serde_json::json!({
         "id": "/image",
         "container": {"type": "DOCKER", "docker": {"image": name}},
@@ -43,7 +51,8 @@ pub(crate) async fn tell(story: &mut Story) -> anyhow::Result<()> {
     });
     let file = story.folder().join("image.json");
     std::fs::write(&file, serde_json::to_vec_pretty(&app)?)?;
-    service::serves(story, "image", 1).await
+    service::serves(story, "image", 1).await?;
+    Ok("a service runs from an image in a local registry".to_owned())
 }
 
 async fn can_isolate(story: &Story) -> anyhow::Result<Result<(), String>> {

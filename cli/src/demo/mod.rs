@@ -2,6 +2,7 @@
 //!
 //! - [`screen`]: what a person sees.
 //! - [`story`]: the cluster's events, told while something is awaited.
+//! - [`offer`]: the four steps of one resource offer.
 //! - [`service`] and [`batch`]: the two halves of the job, each with its checks; [`image`]: the first
 //!   one again, from a container image.
 //! - [`full_cluster`]: a service starts although jobs fill the cluster.
@@ -13,6 +14,7 @@ mod batch;
 mod files;
 mod full_cluster;
 mod image;
+mod offer;
 mod screen;
 mod service;
 mod story;
@@ -20,7 +22,7 @@ mod story;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use allotment_proto::allot::ListAgentsRequest;
+use allotment_proto::allot::{AgentView, ListAgentsRequest};
 use allotment_types::{Fixed, Name, Ranges, Resources};
 use anyhow::Context as _;
 
@@ -41,6 +43,9 @@ pub(crate) struct Args {
     /// Work in this directory and keep it afterwards [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    /// Also show every command, cluster event and check
+    #[arg(short, long)]
+    verbose: bool,
 }
 
 /// Cores and MiB of memory of the three agents: different, so that it matters who is offered
@@ -64,13 +69,17 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         None => temporary.path().to_owned(),
     };
-    let screen = Screen::new();
-    screen.section(&format!("Allotment {}", env!("CARGO_PKG_VERSION")));
-    screen.say(&format!("a single-machine cluster in {}", folder.display()));
+    let screen = Screen::new(args.verbose);
+    screen.section(&format!("Allotment {}", crate::cli::VERSION));
+    screen.say(&format!(
+        "a master, {} agents and two frameworks, in {}",
+        AGENTS.len(),
+        folder.display()
+    ));
     let settings = settings(folder.join("cluster"))?;
     let mut missing = None;
     let on_ready = |role: &Role| {
-        screen.say(&format!("{:9} {}", role.name(), role.url()));
+        screen.detail(&format!("{:9} {}", role.name(), role.url()));
         missing = missing.take().or_else(|| role.missing_isolators());
         Ok(())
     };
@@ -146,10 +155,12 @@ async fn show(
     let files = folder.join("examples");
     files::write(&files)?;
     let mut story = Story::begin(ctx, screen, &files).await?;
-    agents_register(&mut story).await?;
-    service::tell(&mut story).await?;
-    image::tell(&mut story).await?;
-    batch::tell(&mut story).await?;
+    let agents = agents_register(&mut story).await?;
+    offer::tell(&mut story, &agents).await;
+    story.screen.section("Workloads");
+    service::tell(&mut story).await;
+    image::tell(&mut story).await;
+    batch::tell(&mut story).await;
     full_cluster::tell(&mut story).await;
     let held = verdict(&mut story);
     if exit {
@@ -163,12 +174,9 @@ async fn show(
     std::future::pending().await
 }
 
-async fn agents_register(story: &mut Story) -> anyhow::Result<()> {
-    story
-        .screen
-        .section("Agents register and report their resources");
+async fn agents_register(story: &mut Story) -> anyhow::Result<Vec<AgentView>> {
     let mut operator = story.ctx.operator().await?;
-    let registered = story
+    let agents = story
         .until("three agents to register", async {
             loop {
                 let listed = operator.list_agents(ListAgentsRequest {}).await?;
@@ -179,25 +187,18 @@ async fn agents_register(story: &mut Story) -> anyhow::Result<()> {
                 story::pause().await;
             }
         })
-        .await;
-    let agents = match registered {
-        Ok(agents) => agents,
-        Err(error) => {
-            story.screen.check(Err(format!("{error:#}")));
-            return Ok(());
-        }
-    };
+        .await?;
     for agent in &agents {
         let attributes = agent.attributes.join(", ");
         let resources = crate::view::resources(&agent.total);
         story
             .screen
-            .say(&format!("{}  {resources}  [{attributes}]", agent.url));
+            .detail(&format!("{}  {resources}  [{attributes}]", agent.url));
     }
     story
         .screen
         .check(Ok(format!("{} agents are registered", agents.len())));
-    Ok(())
+    Ok(agents)
 }
 
 /// Says whether everything held.

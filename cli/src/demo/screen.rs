@@ -1,5 +1,5 @@
-//! What a person sees of the demo: sections, events with the time since the start, a progress
-//! bar on a terminal (lines in a pipe), and checks that hold or not.
+//! The demo's output: one line for each act, and every failed check. `--verbose` adds the commands,
+//! the cluster's events, progress, and the checks that passed.
 
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
@@ -9,23 +9,32 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use crate::clock;
 use crate::output::{self, Cell, Tone, paint};
 
+/// The length of the longest act name, and a space.
+const ACT_WIDTH: usize = 13;
+const TICK: Duration = Duration::from_millis(100);
+
 /// Writes the story and counts its checks.
 #[derive(Debug)]
 pub(crate) struct Screen {
     started: Instant,
     colours: bool,
     terminal: bool,
+    verbose: bool,
+    /// The name of the current act, and how many checks had failed before it.
+    act: (&'static str, usize),
     bar: Option<ProgressBar>,
     held: usize,
     failed: Vec<String>,
 }
 
 impl Screen {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(verbose: bool) -> Self {
         Self {
             started: clock::now(),
             colours: output::colours_on_stdout(),
             terminal: std::io::stdout().is_terminal(),
+            verbose,
+            act: ("", 0),
             bar: None,
             held: 0,
             failed: Vec::new(),
@@ -36,6 +45,51 @@ impl Screen {
     pub(crate) fn section(&self, title: &str) {
         let style = console::Style::new().bold().force_styling(self.colours);
         self.line(&format!("\n{}", style.apply_to(title)));
+    }
+
+    /// Starts an act. Without `--verbose`, a terminal shows its title until it ends.
+    pub(crate) fn begin_act(&mut self, name: &'static str, title: &str) {
+        self.clear_bar();
+        self.act = (name, self.failed.len());
+        if self.verbose {
+            self.section(&format!("{name}: {title}"));
+        } else if self.terminal {
+            let spinner = ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout());
+            spinner.set_style(style("  {spinner} {wide_msg}"));
+            spinner.set_message(format!("{name:ACT_WIDTH$} {title}"));
+            spinner.enable_steady_tick(TICK);
+            self.bar = Some(spinner);
+        }
+    }
+
+    /// Prints the act's result, unless one of its checks has failed.
+    pub(crate) fn end_act(&mut self, result: anyhow::Result<String>) {
+        self.clear_bar();
+        match result {
+            Ok(summary) if self.failed.len() == self.act.1 => {
+                self.act_line("✓", Tone::Good, &summary)
+            }
+            Ok(_) => {}
+            Err(error) => self.check(Err(format!("{error:#}"))),
+        }
+    }
+
+    /// Ends an act that this machine cannot run.
+    pub(crate) fn skip_act(&mut self, reason: &str) {
+        self.clear_bar();
+        self.act_line("-", Tone::Dim, &format!("skipped: {reason}"));
+    }
+
+    fn act_line(&self, mark: &str, tone: Tone, text: &str) {
+        let mark = paint(mark, tone, self.colours);
+        self.say(&format!("{mark} {:ACT_WIDTH$} {text}", self.act.0));
+    }
+
+    /// A line that only `--verbose` shows.
+    pub(crate) fn detail(&self, text: &str) {
+        if self.verbose {
+            self.say(text);
+        }
     }
 
     /// A plain line.
@@ -54,11 +108,14 @@ impl Screen {
     /// A line of what a command printed.
     pub(crate) fn printed(&self, text: &str) {
         let text = Cell::new(text, Tone::Dim);
-        self.line(&format!("    {}", text.painted(self.colours)));
+        self.detail(&format!("  {}", text.painted(self.colours)));
     }
 
     /// Something that happened in the cluster.
     pub(crate) fn event(&self, kind: &str, tone: Tone, message: &str) {
+        if !self.verbose {
+            return;
+        }
         let at = clock::now().duration_since(self.started).as_secs_f64();
         let at = paint(&format!("{at:7.3}s"), Tone::Dim, self.colours);
         let kind = Cell::new(format!("{kind:20}"), tone).painted(self.colours);
@@ -78,16 +135,10 @@ impl Screen {
         match outcome {
             Ok(held) => {
                 self.held += 1;
-                self.line(&format!(
-                    "  {} {held}",
-                    paint("✓", Tone::Good, self.colours)
-                ));
+                self.detail(&format!("{} {held}", paint("✓", Tone::Good, self.colours)));
             }
             Err(failed) => {
-                self.line(&format!(
-                    "  {} {failed}",
-                    paint("✗", Tone::Bad, self.colours)
-                ));
+                self.act_line("✗", Tone::Bad, &failed);
                 self.failed.push(failed);
             }
         }
@@ -95,12 +146,17 @@ impl Screen {
 
     /// How far a count has come. In a pipe, a line at each tenth.
     pub(crate) fn progress(&mut self, what: &str, done: u64, total: u64) {
+        if !self.verbose {
+            return;
+        }
         if self.terminal {
             let bar = self.bar.get_or_insert_with(|| {
                 let bar = ProgressBar::with_draw_target(Some(total), ProgressDrawTarget::stdout());
-                bar.set_style(style());
+                bar.set_style(style(
+                    "  {bar:40.green/black.bright} {pos}/{len} {msg}  {elapsed}",
+                ));
                 // So that time goes on being shown while nothing ends.
-                bar.enable_steady_tick(Duration::from_millis(100));
+                bar.enable_steady_tick(TICK);
                 bar
             });
             bar.set_message(what.to_owned());
@@ -116,6 +172,12 @@ impl Screen {
 
     /// Takes the progress bar away, when what it counts will not come.
     pub(crate) fn progress_ends(&mut self) {
+        if self.verbose {
+            self.clear_bar();
+        }
+    }
+
+    fn clear_bar(&mut self) {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
         }
@@ -141,7 +203,6 @@ impl Screen {
     }
 }
 
-fn style() -> ProgressStyle {
-    ProgressStyle::with_template("  {bar:40.green/black.bright} {pos}/{len} {msg}  {elapsed}")
-        .unwrap_or_else(|_| ProgressStyle::default_bar())
+fn style(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }

@@ -26,23 +26,23 @@ struct Task {
 const INSTANCES: usize = 3;
 
 /// Submits the app, waits until it runs, and asks each instance for its page.
-pub(crate) async fn tell(story: &mut Story) -> anyhow::Result<()> {
-    story
-        .screen
-        .section("A service: examples/web.json, three HTTP servers on offered ports");
-    serves(story, "web", INSTANCES).await
+pub(crate) async fn tell(story: &mut Story) {
+    story.screen.begin_act(
+        "Service",
+        "examples/web.json, three HTTP servers on offered ports",
+    );
+    let served = serves(story, "web", INSTANCES).await;
+    let summary = format!("{INSTANCES} instances of examples/web.json respond over HTTP");
+    story.screen.end_act(served.map(|()| summary));
 }
 
 /// Submits `NAME.json`, waits until `n` instances of `/NAME` run, and asks each for its page.
 pub(super) async fn serves(story: &mut Story, name: &str, n: usize) -> anyhow::Result<()> {
     let file = format!("{name}.json");
-    if let Err(error) = story.command(&["app", "add", &file]).await {
-        story.screen.check(Err(format!("{error:#}")));
-        return Ok(());
-    }
+    story.command(&["app", "add", &file]).await?;
     let services = story.ctx.services_url().await?;
     let url = format!("{services}/v2/apps/{name}/tasks");
-    let running = story
+    let tasks = story
         .until("every instance to run", async {
             loop {
                 let reply = http::request(Peer::Services, Method::GET, &url, None).await?;
@@ -53,14 +53,7 @@ pub(super) async fn serves(story: &mut Story, name: &str, n: usize) -> anyhow::R
                 pause().await;
             }
         })
-        .await;
-    let tasks = match running {
-        Ok(tasks) => tasks,
-        Err(error) => {
-            story.screen.check(Err(format!("{error:#}")));
-            return Ok(());
-        }
-    };
+        .await?;
     for task in tasks {
         let port = task.ports.first().copied().unwrap_or(0);
         let url = format!("http://{}:{port}/", task.host);

@@ -122,7 +122,7 @@ impl Story {
 
     /// Runs `allot ARGS` as the user would, and returns what it printed.
     pub(crate) async fn command(&mut self, args: &[&str]) -> anyhow::Result<String> {
-        self.screen.command(&format!("allot {}", args.join(" ")));
+        self.screen.detail(&format!("$ allot {}", args.join(" ")));
         let program =
             std::env::current_exe().context("cannot determine the path of this executable")?;
         let command = tokio::process::Command::new(program)

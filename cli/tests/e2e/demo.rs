@@ -6,7 +6,7 @@ use crate::common::{allot, folder, text};
 #[ignore = "slow"]
 fn the_demo_checks_its_own_answers_and_leaves_nothing_behind() {
     let data = folder();
-    let ended = allot(&["demo", "--exit", "--data", text(data.path())]);
+    let ended = allot(&["demo", "--exit", "--verbose", "--data", text(data.path())]);
     let told = ended.stdout.clone();
     assert_eq!(ended.code, 0, "{told}{}", ended.stderr);
     for part in [

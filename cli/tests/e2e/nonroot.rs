@@ -68,6 +68,19 @@ fn the_demo_holds_without_root_and_says_once_which_isolators_are_missing() {
     let told = ended.stdout.clone();
     assert_eq!(ended.code, 0, "{told}{}", ended.stderr);
     assert!(told.contains("checks passed in"), "{told}");
+    for once in [
+        "1. An agent",
+        "2. The master",
+        "3. The framework",
+        "4. The agent",
+        "✓ Service",
+        " Container ",
+        "✓ Batch",
+        "✓ Full cluster",
+    ] {
+        assert_eq!(told.matches(once).count(), 1, "{once:?} in {told}");
+    }
+    assert!(told.lines().count() <= 20, "{told}");
     assert_eq!(told.matches("tasks run without").count(), 1, "{told}");
     let left = processes_in(home.path());
     assert!(left.is_empty(), "processes are left: {left:?}");
