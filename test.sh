@@ -1,23 +1,30 @@
 #!/usr/bin/env bash
 # Runs the checks and tests. docs/testing.md describes them.
 #
-#   bash test.sh          Needs Rust and a C compiler, and installs nothing. Skips the tests that are
-#                         slow or need more, and lists them by reason.
-#   bash test.sh --full   Needs root on Debian or Ubuntu. Installs its tools and runs everything.
+#   bash test.sh             Needs Rust and a C compiler, and installs nothing. Skips the tests that
+#                            are slow or need more, and lists them by reason.
+#   bash test.sh --full      Needs root on Debian or Ubuntu. Installs its tools, and runs every test.
+#   bash test.sh --release   Adds the packages under systemd, all simulator seeds, and the soaks.
+#
+# ALLOT_TEST_STEPS=REGEX runs only the steps whose names match.
 set -uo pipefail
 cd "$(dirname "$0")" || exit
 
 case $#:${1:-} in
-    0:) full=false;;
-    1:--full) full=true;;
-    1:-h | 1:--help) sed -n '2,6s/^# \?//p' test.sh; exit;;
-    *) echo "test.sh: unknown arguments \"$*\"; run \`bash test.sh\` or \`bash test.sh --full\`" >&2; exit 2;;
+    0:) full=false release=false;;
+    1:--full) full=true release=false;;
+    1:--release) full=true release=true;;
+    1:-h | 1:--help) sed -n '2,9s/^# \?//p' test.sh; exit;;
+    *) echo "test.sh: unknown arguments \"$*\"; pass nothing, --full or --release" >&2; exit 2;;
 esac
 if $full && [ "$(id -u)" != 0 ]; then
-    echo "test.sh: --full needs root, but you are $(id -un); run it as root, or run \`bash test.sh\`" >&2
+    echo "test.sh: $1 needs root, but you are $(id -un); run it as root, or run \`bash test.sh\`" >&2
     exit 1
 fi
-export PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
+if $full && [ -z "${CARGO_TARGET_DIR:-}" ]; then
+    exec bash .ci/with-build-cache.sh bash test.sh "$1"
+fi
+export PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin:${XDG_CACHE_HOME:-${HOME:-/var/tmp}/.cache}/allotment/cargo-deny/bin
 target=${CARGO_TARGET_DIR:-target}
 work=$(mktemp -d) || exit
 job=''
@@ -31,6 +38,7 @@ clock() { printf '%d:%02d' $(($1 / 60)) $(($1 % 60)); }
 step() {
     local name=$1 start=$SECONDS result=ok
     shift
+    [[ $name =~ ${ALLOT_TEST_STEPS:-.} ]] || { skip "$name" 'not in ALLOT_TEST_STEPS'; return; }
     printf '\n== %s\n' "$name"
     "$@" || result=FAILED
     record $result "$(clock $((SECONDS - start)))" "$name"
@@ -39,9 +47,12 @@ step() {
 
 skip() { record skipped '' "$1: $2"; }
 
-# `cargo_step NAME SUBCOMMAND ARGUMENT...` is a step whose cargo subcommand may be absent.
+full_step() { if $full; then step "$@"; else skip "$1" 'needs --full'; fi; }
+release_step() { if $release; then step "$@"; else skip "$1" 'needs --release'; fi; }
+
+# `cargo_step NAME SUBCOMMAND ARGUMENT...`: only the quick run may lack the subcommand.
 cargo_step() {
-    if cargo "$2" --version &> /dev/null; then step "$1" cargo "${@:2}"; else skip "$1" "needs cargo-$2"; fi
+    if $full || cargo "$2" --version &> /dev/null; then step "$1" cargo "${@:2}"; else skip "$1" "needs cargo-$2"; fi
 }
 
 # Starts a function in its own process group. `collect` waits for it and prints its output.
@@ -67,7 +78,7 @@ finish() {
         printf '\n%d tests were skipped; `bash test.sh --full` runs them:\n' "$(wc -l < "$work/skipped")"
         sort "$work/skipped" | uniq -c | sort -rn
     fi
-    if grep -q '^FAILED' "$work/steps"; then
+    if grep -q '^FAILED' "$work/steps" || ! grep -q '^ok' "$work/steps"; then
         printf '\nFAILED after %s\n' "$(clock $SECONDS)"
         exit 1
     fi
@@ -78,27 +89,27 @@ finish() {
 # --- Tests ---------------------------------------------------------------------------------
 has_nextest() { cargo nextest --version &> /dev/null; }
 
-# Lists the test binaries, so that running them needs no cargo, whose lock the lints hold.
+# `build SUITE CARGO_ARGUMENT...` also lists the test binaries, so that running them needs no cargo,
+# whose lock the lints hold.
 build() {
-    cargo test --workspace --tests --no-run --message-format=json-render-diagnostics |
+    local list=$work/$1
+    shift
+    cargo test "$@" --locked --tests --no-run --message-format=json-render-diagnostics |
         sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"profile":{[^}]*"test":true}.*"executable":"\([^"]*\)".*|\1\t\2|p' \
-            > "$work/binaries" && [ -s "$work/binaries" ] || return
+            > "$list" && [ -s "$list" ] || return
     if has_nextest; then
-        cargo nextest list --workspace --tests --cargo-quiet --list-type binaries-only --message-format json \
-            > "$work/binaries.json"
+        cargo nextest list "$@" --tests --cargo-quiet --list-type binaries-only --message-format json > "$list.json"
     fi
 }
 
+# `run_tests SUITE THREADS SECONDS`. The suite's profile in .config/nextest.toml has the same time limit.
 run_tests() {
-    # Many tests mostly wait.
-    local threads=$(($(nproc) + 1)) flags=(--profile quick)
+    local all=''
+    if $full; then all=yes; fi
     if has_nextest; then
-        if $full; then flags=(--run-ignored all); fi
-        cargo nextest run --binaries-metadata "$work/binaries.json" --test-threads $threads "${flags[@]}"
-    elif $full; then
-        bash .ci/without-nextest.sh "$work/binaries" $threads 900 --include-ignored
+        cargo nextest run --binaries-metadata "$work/$1.json" --profile "$1" --test-threads "$2" ${all:+--run-ignored=all}
     else
-        bash .ci/without-nextest.sh "$work/binaries" $threads 180
+        bash .ci/without-nextest.sh "$work/$1" "$2" "$3" ${all:+--include-ignored}
     fi
 }
 
@@ -109,7 +120,7 @@ reasons_for_skipping() {
         mapfile -t names < <("$binary" --list --ignored --format terse | sed -n 's/: test$//p')
         [ ${#names[@]} = 0 ] || "$binary" --exact "${names[@]}" --color never |
             sed -n 's/^test .* \.\.\. ignored, //p; s/^test .* \.\.\. ignored$/no reason given/p'
-    done < "$work/binaries"
+    done < "$work/quick"
 }
 
 # --- Lints ---------------------------------------------------------------------------------
@@ -127,55 +138,93 @@ lint_python() {
     "$tools/bin/mypy" --strict --cache-dir=/dev/null --ignore-missing-imports examples/functions examples/stacks
 }
 
-lint_rust() {
-    cargo_step clippy clippy --workspace --all-targets --quiet -- -D warnings
-    if $full; then
-        # With the examples, dependencies have the features that clippy has checked them with.
-        step rustdoc env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --lib --bins --examples --no-deps --quiet
-        cargo_step 'licences, bans and sources' deny --log-level error check licenses bans sources
-    fi
+# The files that a cargo command builds or reuses. Their names depend on the features.
+artifacts() { cargo "$@" --quiet --message-format=json | grep -o '"filenames":[^]]*' | sort -u; }
+
+# Fails if `cargo run` or a framework's tests need anything that the workspace's tests do not build.
+lint_shared_build() {
+    local framework
+    artifacts test --tests --no-run --workspace "${simulated[@]/#/--exclude=}" > "$work/shared" &&
+        artifacts build > "$work/alone" || return
+    for framework in batch functions kubernetes pools services spark stacks; do
+        artifacts test --tests --no-run --package "allotment-$framework" >> "$work/alone" || return
+    done
+    sort -u "$work/alone" | comm -23 - "$work/shared" | grep . || return 0
+    echo 'these crates are compiled twice; add the features that differ to .config/workspace-hack/Cargo.toml' >&2
+    return 1
 }
 
-# Runs beside the build.
-prepare() {
-    step 'install tools' bash .ci/install.sh || return
-    step 'download Spark' bash frameworks/spark/tests/wheel.sh
-    step 'web UI lints and types' lint_page
-    step 'Python lints and types' lint_python
+check_rust() {
+    step 'commands share one build' lint_shared_build
+    step 'documentation examples' timeout --verbose 3600 cargo test --workspace --doc --quiet
+    cargo_step clippy clippy --workspace --all-targets --quiet -- -D warnings
+    full_step rustdoc env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --lib --bins --examples --no-deps --quiet
+    full_step 'licences, bans and sources' cargo deny --log-level error check licenses bans sources
+}
+
+# --- Background work -----------------------------------------------------------------------
+beside_the_build() {
+    full_step 'install tools' bash .ci/install.sh || return
+    full_step 'download Spark' bash frameworks/spark/tests/wheel.sh
+    full_step 'web UI lints and types' lint_page
+    full_step 'Python lints and types' lint_python
     return 0
 }
 
+# None of this depends on real time, so it can use the CPU time that the tests leave.
+beside_the_tests() {
+    local built=true
+    step 'build the simulations' build simulation --config .config/simulation.toml "${simulated[@]/#/--package=}" ||
+        built=false
+    check_rust
+    if $built; then step simulations run_tests simulation "$(nproc)" 3600; fi
+}
+
+# --- Release checks ------------------------------------------------------------------------
+packaged=$target/$(uname -m)-unknown-linux-musl/dist/allot
+
+# The second range starts at the simulator's SPARK_SEEDS.
+all_seeds() { "$packaged" sim run --seeds 0..1000 && "$packaged" sim run --seeds 1000000000..1000000025; }
+soak() { cargo run --quiet --package allotment-benches -- --allot "$packaged" "$@"; }
+
+check_release() {
+    release_step 'build the packages' bash packaging/build.sh || return
+    release_step 'static binary on a bare kernel' bash packaging/check.sh
+    release_step 'package under systemd' bash packaging/systemd.sh
+    release_step '1,025 simulator seeds' all_seeds
+    release_step 'soak with faults' soak faults
+    release_step 'soak of pools' soak pools soak
+}
+
 # --- The run -------------------------------------------------------------------------------
+simulated=(allotment-allocator allotment-sim)
+# Many tests mostly wait.
+threads=$(($(nproc) + 1))
+
 if $full; then
     { cargo fmt --version && cargo clippy --version; } &> /dev/null ||
         step 'install rustfmt and clippy' rustup component add rustfmt clippy || finish
-    in_background prepare
-fi
-cargo_step formatting fmt --all --check
-step 'build the tests' build
-built=$?
-if $full; then collect || finish; fi
-[ $built = 0 ] || finish
+    in_background beside_the_build
+    cargo_step formatting fmt --all --check
+    step 'build the tests' build default --workspace "${simulated[@]/#/--exclude=}"
+    built=$?
+    collect && [ $built = 0 ] || finish
 
-if $full; then
-    # The lints use the CPU time that the tests leave.
-    in_background lint_rust
+    in_background beside_the_tests
     renice -n 19 -g "$job" &> /dev/null
-    step tests run_tests
+    step tests run_tests default $threads 900
     renice -n 0 -g "$job" &> /dev/null
     collect
 else
-    step tests run_tests
-    lint_rust
+    cargo_step formatting fmt --all --check
+    step 'build the tests' build quick --workspace || finish
+    step tests run_tests quick $threads 300
+    [ ! -e "$work/quick" ] || reasons_for_skipping > "$work/skipped"
+    check_rust
+    beside_the_build
 fi
-step 'documentation examples' timeout --verbose 900 cargo test --workspace --doc --quiet
-if $full; then
-    step 'cgroup v2 in a virtual machine' bash agent/tests/cgroup2/run.sh
-else
-    reasons_for_skipping > "$work/skipped"
-    for name in rustdoc 'licences, bans and sources' 'web UI lints and types' 'Python lints and types' \
-        'cgroup v2 in a virtual machine'; do
-        skip "$name" 'needs --full'
-    done
-fi
+full_step 'cgroup v2 in a virtual machine' bash agent/tests/cgroup2/run.sh
+check_release
+skip 'security advisories' 'needs the internet; run `cargo deny check advisories`'
+skip 'rolling upgrade' 'builds the last release; run `bash packaging/upgrade.sh`'
 finish

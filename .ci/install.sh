@@ -52,6 +52,7 @@ fi
 # openssl: a server for health checks over HTTPS.
 # qemu, busybox, cpio, binutils: a virtual machine with cgroup v2 (agent/tests/cgroup2/run.sh).
 # slurmctld, slurmd, slurm-client, munge, openssh-server, python3-openstackclient: the sites of pools.
+# musl-tools, g++, e2fsprogs: the packages, and their virtual machine.
 need=()
 /usr/bin/python3 -c 'import venv, ensurepip' 2>/dev/null || need+=(python3 python3-venv)
 /usr/bin/python3 -c 'import http_parser' 2>/dev/null || need+=(python3-http-parser)
@@ -92,6 +93,9 @@ command -v sbatch >/dev/null || need+=(slurm-client)
 command -v munged >/dev/null || need+=(munge)
 [ -x /usr/sbin/sshd ] || need+=(openssh-server)
 [ -x /usr/bin/openstack ] || need+=(python3-openstackclient)
+command -v musl-gcc >/dev/null || need+=(musl-tools)
+command -v g++ >/dev/null || need+=(g++)
+command -v mke2fs >/dev/null || need+=(e2fsprogs)
 if [ ${#need[@]} -gt 0 ]; then
     if ! command -v apt-get >/dev/null; then
         echo "cannot install ${need[*]} without apt-get; install your system's equivalents and run again" >&2
@@ -124,6 +128,7 @@ fill_htcondor() {
 }
 
 # The AWS CLI, and moto as its server. Only the modules that the test imports are compiled.
+# Without the CLI's version of boto3, pip tries hundreds.
 fill_aws() {
     /usr/bin/python3 -m venv "$1"
     # shellcheck disable=SC2086 # The version is a list of requirements.
@@ -146,7 +151,18 @@ fill_templates() {
     "$1/bin/pip" install --quiet --no-compile $2
 }
 
+# Debian 12 has no cargo-deny.
+fill_cargo-deny() {
+    if command -v micromamba >/dev/null; then
+        rmdir "$1"
+        micromamba create --quiet --yes --prefix "$1" --channel conda-forge "cargo-deny=$2" >/dev/null
+    else
+        env -u CARGO_TARGET_DIR cargo install --quiet --locked --debug --root "$1" "cargo-deny@$2"
+    fi
+}
+
+cached cargo-deny 0.19.0
 cached htcondor trixie
 cached templates 'tosca-parser==2.15.0 aws-sam-translator==1.115.0'
-cached aws 'awscli==1.45.11 moto==5.2.1 flask==3.1.2 flask-cors==6.0.1'
+cached aws 'awscli==1.45.11 boto3==1.43.11 moto==5.2.1 flask==3.1.2 flask-cors==6.0.1'
 cached wheels 'awslambdaric==4.2.3 boto3==1.43.11 pillow==13.0.0 mangum==0.22.0'

@@ -32,12 +32,15 @@ if [ -z "$program" ]; then
         need "$cc" "musl-dev:$arch, after dpkg --add-architecture $arch"
     fi
     need "${cross}gcc" "gcc-${machine/_/-}-linux-gnu"
-    rustup target add "$target" > /dev/null
-    env "CC_${target//-/_}=$cc" cargo build --release --locked --bin allot --target "$target" \
-        --target-dir target/static --config "target.$target.linker='${cross}gcc'"
-    program=target/static/$target/release/allot
+    config=(--config "target.$target.linker='${cross}gcc'")
+    if [ ! -d "$(rustc --print target-libdir --target "$target")" ]; then
+        [ -z "$emulator" ] || { echo "$0: needs Rust for $target; run \`rustup target add $target\`" >&2; exit 1; }
+        sysroot=$(bash packaging/musl-sysroot.sh)
+        config+=(--config "target.$target.rustflags=['--sysroot=$sysroot']")
+    fi
+    env "CC_${target//-/_}=$cc" cargo build --profile dist --locked --bin allot --target "$target" "${config[@]}"
+    program=${CARGO_TARGET_DIR:-target}/$target/dist/allot
 fi
-version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
 mkdir -p "$out"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -16,7 +16,7 @@ need "qemu-system-$machine" "$qemu"
 need cpio cpio
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-tar -xzf target/packages/allot-*-"$machine".tar.gz -C "$work" --wildcards '*/bin/allot'
+tar -xzf "target/packages/allot-$version-$machine.tar.gz" -C "$work" --wildcards '*/bin/allot'
 program=$(echo "$work"/allot-*/bin/allot)
 size=$(stat -c %s "$program")
 echo "the binary is $((size / 1000000)) MB"
@@ -39,7 +39,7 @@ cp "$program" "$root/allot"
 
 # --- A machine with a kernel ------------------------------------------------------------------
 # Both out of Debian's packages: nothing of them is installed here.
-debian=target/bare-$machine
+debian=${CARGO_TARGET_DIR:-target}/bare-$machine
 if [ ! -e "$debian" ]; then
     linux=$(apt-cache depends "linux-image-cloud-$arch:$arch" | sed -n 's/.*Depends: \(linux-image-[0-9][^:]*\).*/\1/p')
     (cd "$work" && apt-get download -qq "$linux:$arch" "busybox-static:$arch")

@@ -5,6 +5,9 @@
 #   cross      what stands before `gcc` and `strip`; empty for this machine
 #   emulator   runs its programs here; empty for this machine
 
+# The workspace's version, which is in the packages' file names.
+version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
+
 # `need PROGRAM PACKAGE`
 need() {
     command -v "$1" > /dev/null || { echo "$0: needs $1; install $2" >&2; exit 1; }

@@ -15,7 +15,7 @@ machine=x86_64
 need qemu-system-x86_64 qemu-system-x86
 need mmdebstrap mmdebstrap
 need mke2fs e2fsprogs
-deb=${deb:-$(echo target/packages/allot_*_"$arch".deb)}
+deb=${deb:-target/packages/allot_${version}_$arch.deb}
 [ -f "$deb" ] || { echo "$0: no package at $deb; run packaging/build.sh" >&2; exit 1; }
 
 cache=${CARGO_TARGET_DIR:-target}/systemd

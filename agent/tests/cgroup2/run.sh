@@ -39,8 +39,7 @@ fi
 # --- The tests and the programs that they call -----------------------------------------------
 root=$work/root
 mkdir -p "$root"/{bin,dev,etc,proc,sys,tmp,tests,usr/bin,lib64}
-# Of the whole workspace: the agent alone has other features, and everything would be built again.
-built=$(cargo test --workspace --test it --no-run --message-format=json 2>/dev/null |
+built=$(cargo test --package allotment-agent --test it --no-run --message-format=json 2>/dev/null |
     grep '/agent/Cargo.toml"' | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
 with_libraries() {
     cp -L "$1" "$2"

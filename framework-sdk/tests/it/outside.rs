@@ -40,6 +40,7 @@ fn the_cargo_toml_of_the_guide_builds_its_examples_outside_of_the_checkout() {
         .env("CARGO_TARGET_DIR", &target)
         // Debug information is half of the work and of the disk.
         .env("CARGO_PROFILE_DEV_DEBUG", "false")
+        .env("CARGO_INCREMENTAL", "0")
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&built.stderr);
