@@ -30,8 +30,11 @@ flags=(-c -O2 -w -fPIC -funwind-tables -fvisibility=hidden -U_FORTIFY_SOURCE -DN
 musl-gcc "${flags[@]}" -fexceptions "$unwind"/src/{UnwindLevel1*.c,UnwindRegisters*.S}
 g++ "${flags[@]}" -nostdinc -isystem "/usr/include/$machine-linux-musl" -fno-exceptions -fno-rtti "$unwind/src/libunwind.cpp"
 ar crs "$lib/self-contained/libunwind.a" ./*.o
+# mimalloc calls this GCC helper. rustup's target has it from compiler-rt, which rust-src lacks.
+ar x "$(gcc -print-libgcc-file-name)" _popcountsi2.o
+ar rs "$lib/self-contained/libc.a" _popcountsi2.o
 RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zforce-unstable-if-unmarked -Cembed-bitcode=yes -L$lib/self-contained" \
-    cargo build --quiet --release --locked --manifest-path "$source/library/std/Cargo.toml" \
+    cargo build --quiet --release --locked --manifest-path "$source/library/sysroot/Cargo.toml" \
     --features backtrace,panic-unwind --target "$target" --target-dir build >&2
 cp "build/$target/release/deps/"*.rlib "$lib"
 mv sysroot "$sysroot"
