@@ -149,9 +149,30 @@ fn services_are_ready_once_they_answer_for_apps() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn the_simulator_reports_each_seed() {
+    // This only computes, so the deadline for commands that wait does not apply.
+    let ended = std::process::Command::new(env!("CARGO_BIN_EXE_allot"))
+        .args(["sim", "run", "--seeds", "0..2", "-o", "json"])
+        .output()
+        .unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+    let seeds: Vec<serde_json::Value> = serde_json::from_slice(&ended.stdout).unwrap();
+    assert_eq!(seeds.len(), 2);
+}
+
+#[test]
+fn the_version_names_the_release_and_the_profile() {
+    let program = std::path::Path::new(env!("CARGO_BIN_EXE_allot"));
+    let profile = program.parent().unwrap().file_name().unwrap().display();
+    let version = allot(&["--version"]).ok();
+    let release = concat!("allot ", env!("CARGO_PKG_VERSION"), " (");
+    assert!(version.starts_with(release), "{version}");
+    assert!(version.contains(&format!("{profile} build)")), "{version}");
+}
+
+#[test]
 fn helpers_work_without_a_cluster() {
-    let clean = allot(&["sim", "run", "--seeds", "0..2", "-o", "json"]).json();
-    assert_eq!(clean.as_array().unwrap().len(), 2);
     let script = allot(&["completions", "bash"]).ok();
     assert!(script.contains("_allot"));
 

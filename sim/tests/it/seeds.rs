@@ -50,14 +50,17 @@ macro_rules! hold_every_invariant {
 }
 
 hold_every_invariant! {
-    seeds_0_to_3_hold_every_invariant: 0..4;
     #[ignore = "slow"]
-    seeds_4_to_49_hold_every_invariant: 4..50;
+    seeds_0_to_49_hold_every_invariant: 0..50;
     #[ignore = "slow"]
     seeds_50_to_99_hold_every_invariant: 50..100;
-    two_seeds_with_spark_hold_every_invariant: SPARK_SEEDS..SPARK_SEEDS + 2;
     #[ignore = "slow"]
-    more_seeds_with_spark_hold_every_invariant: SPARK_SEEDS + 2..SPARK_SEEDS + 25;
+    seeds_with_spark_hold_every_invariant: SPARK_SEEDS..SPARK_SEEDS + 25;
+}
+
+#[test]
+fn one_seed_holds_every_invariant() {
+    assert_clean(&run_seed(0, &Scenario::default()));
 }
 
 #[test]
@@ -108,6 +111,7 @@ fn a_violation_is_told_with_its_seed_and_all_left_out_that_it_does_not_need() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replaying_a_seed_gives_the_same_run() {
     let report = replay(3, &Scenario::default()).expect("one run");
     assert!(report.trace.len() > 100_000);

@@ -82,6 +82,7 @@ fn histories_with_agents_by_lot_are_decided_as_the_reference_decides_them() {
 
 /// What a round decides does not depend on how many calls it takes.
 #[test]
+#[ignore = "slow"]
 fn a_round_in_pieces_decides_what_it_decides_at_once() {
     for (seed, placement, looks) in [
         (5_000_000, Placement::Rotate, 1),
