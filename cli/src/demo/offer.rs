@@ -17,7 +17,11 @@ const COMMAND: &str = "echo hello";
 /// Runs one task on one offer, and prints the steps.
 pub(crate) async fn tell(story: &mut Story, agents: &[AgentView]) {
     story.screen.begin_act("Offer", "a framework runs one task");
-    let config = Config::new(&story.ctx.master, FRAMEWORK);
+    let config = Config {
+        // A number also works on a machine without a user database.
+        user: nix::unistd::geteuid().to_string(),
+        ..Config::new(&story.ctx.master, FRAMEWORK)
+    };
     let following = async {
         let mut scheduler = Scheduler::connect(config)?;
         let steps = follow(&mut scheduler, agents).await;
