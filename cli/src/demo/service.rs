@@ -42,42 +42,41 @@ pub(super) async fn serves(story: &mut Story, name: &str, n: usize) -> anyhow::R
     story.command(&["app", "add", &file]).await?;
     let services = story.ctx.services_url().await?;
     let url = format!("{services}/v2/apps/{name}/tasks");
-    let tasks = story
-        .until("every instance to run", async {
+    // The list is read again each time, because a slow machine may replace an instance that misses
+    // its health checks.
+    let pages = story
+        .until("every instance to run and respond", async {
             loop {
                 let reply = http::request(Peer::Services, Method::GET, &url, None).await?;
-                let tasks = reply.ok()?.json::<Tasks>()?.tasks;
-                if tasks.iter().filter(|t| t.state == "TASK_RUNNING").count() == n {
-                    return Ok(tasks);
+                let mut pages = Vec::new();
+                for task in reply.ok()?.json::<Tasks>()?.tasks {
+                    pages.extend(fetch_page(&task).await);
+                }
+                if pages.len() == n {
+                    return Ok(pages);
                 }
                 pause().await;
             }
         })
         .await?;
-    for task in tasks {
-        let port = task.ports.first().copied().unwrap_or(0);
-        let url = format!("http://{}:{port}/", task.host);
-        let answered = story
-            .until(&format!("{url} to respond"), answers(&url))
-            .await;
-        story.instances.push(url.clone());
-        story.screen.check(match answered {
-            Ok(size) => Ok(format!("{url} returns 200 with {size} bytes")),
-            Err(error) => Err(format!("{error:#}")),
-        });
+    for (url, size) in pages {
+        let result = format!("{url} returns 200 with {size} bytes");
+        story.screen.check(Ok(result));
+        story.instances.push(url);
     }
     Ok(())
 }
 
-/// Asks until the answer is 200, and returns its size. A server takes a moment between its
-/// start and its first answer.
-async fn answers(url: &str) -> anyhow::Result<usize> {
-    loop {
-        match http::request(Peer::Services, Method::GET, url, None).await {
-            Ok(reply) if reply.status == hyper::StatusCode::OK => return Ok(reply.body.len()),
-            Ok(reply) => tracing::debug!(%url, status = %reply.status, "not yet"),
-            Err(error) => tracing::debug!(%url, %error, "not yet"),
-        }
-        pause().await;
+/// Returns the URL and size of the task's page, if the task runs and responds with 200.
+async fn fetch_page(task: &Task) -> Option<(String, usize)> {
+    if task.state != "TASK_RUNNING" {
+        return None;
     }
+    let url = format!("http://{}:{}/", task.host, task.ports.first()?);
+    match http::request(Peer::Services, Method::GET, &url, None).await {
+        Ok(reply) if reply.status == hyper::StatusCode::OK => return Some((url, reply.body.len())),
+        Ok(reply) => tracing::debug!(%url, status = %reply.status, "not yet"),
+        Err(error) => tracing::debug!(%url, %error, "not yet"),
+    }
+    None
 }
