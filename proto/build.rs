@@ -33,6 +33,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "allot/v1/secrets.proto",
         "allot/v1/relay.proto",
         "allot/v1/provisioning.proto",
+        "allot/v1/volumes.proto",
     ];
     for file in files {
         println!("cargo::rerun-if-changed=proto/{file}");
@@ -139,6 +140,20 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for message in printed {
         config =
             config.message_attribute(format!("allot.v1.{message}"), "#[derive(serde::Serialize)]");
+    }
+    // Types that are newer than 0.1.0 may gain fields and variants.
+    for name in [
+        "ImportVolumeRequest",
+        "ListVolumesRequest",
+        "ListVolumesResponse",
+        "SealVolumeRequest",
+        "VolumeChanged",
+        "VolumeChunk",
+        "VolumeRef",
+        "VolumeSeal",
+        "VolumeStatus",
+    ] {
+        config = config.type_attribute(format!("allot.v1.{name}"), "#[non_exhaustive]");
     }
     // For programs that ask for it; people see what is made of it.
     config = config

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use allotment_proto::single_user;
 use allotment_proto::{allot, features, mesos, session};
 use allotment_types::{
     AgentId, ExecutorId, FrameworkId, OfferId, Resources, Role, TaskId, Timestamp,
@@ -148,6 +149,25 @@ pub struct InverseOffer {
 }
 
 impl Offer {
+    /// The value of one of the agent's text attributes.
+    pub fn text_attribute(&self, name: &str) -> Option<&str> {
+        match &self.attributes.iter().find(|it| it.name == name)?.value {
+            AttributeValue::Text(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    /// Whether the agent runs the tasks of one user only.
+    pub fn is_single_user(&self) -> bool {
+        self.text_attribute(single_user::ATTRIBUTE).is_some()
+    }
+
+    /// Whether the agent accepts tasks with this host user.
+    pub fn accepts_user(&self, host_user: &str) -> bool {
+        (self.text_attribute(single_user::ATTRIBUTE))
+            .is_none_or(|it| single_user::accepts(it, host_user))
+    }
+
     /// Whether the agent and the master support a task option; see [`features`] for the words.
     pub fn has_feature(&self, word: &str) -> bool {
         self.attributes.iter().any(|attribute| {

@@ -8,6 +8,8 @@
 //! - [`details`]: the parts of a task's description that the operator APIs show.
 //! - [`network`]: the labels through which a task takes part in the cluster network.
 //! - [`usage`]: limits and arithmetic of usage reports.
+//! - [`volumes`]: the label for one writer on a shared volume, and references to volumes.
+//! - [`single_user`]: agents that serve one user. [`output_files`]: the names of a task's streams.
 //! - [`convert`]: checked conversions between wire resources and [`allotment_types`].
 //!
 //! What the messages mean is written in the `.proto` files beside this crate.
@@ -58,11 +60,14 @@ pub mod features;
 mod host_user;
 pub mod json;
 pub mod network;
+pub mod output_files;
 pub mod policy;
 pub mod pools;
 pub mod recordio;
 pub mod session;
+pub mod single_user;
 pub mod usage;
+pub mod volumes;
 
 pub use generated::allot::v1 as allot;
 pub use generated::mesos::v1 as mesos;

@@ -10,6 +10,8 @@ pub const RELAY: &str = "allot.relay";
 pub const EPHEMERAL: &str = "allot.ephemeral";
 /// The attribute with the end of an agent's lifetime, in UTC by the agent's clock.
 pub const ENDS_AT: &str = "allot.ends_at";
+/// The attribute with the host from which an agent's Slurm job was submitted.
+pub const SUBMIT_HOST: &str = "allot.submit_host";
 /// The start of the id of a pool's model agent. The pool's name follows.
 pub const MODEL_PREFIX: &str = "pool.";
 /// The path that permissions for pools refer to, as in `administer:/pools`.

@@ -295,6 +295,13 @@ impl<S: Service> Driver<S> {
                 let release = read(&mut self.context.core);
                 self.deferred.extend(release.map(Deferred::Release));
             }
+            Message::Update(change) => {
+                self.step(now);
+                let release = change(&mut self.context.core);
+                self.push(Input::Tick);
+                self.step(now);
+                self.deferred.extend(release.map(Deferred::Release));
+            }
             Message::Abdicate(asked) => return Some(asked),
         }
         None

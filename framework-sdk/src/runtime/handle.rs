@@ -27,6 +27,7 @@ pub(super) enum Message<F: Framework> {
     },
     Notices(Vec<F::Notice>),
     Read(Read<F>),
+    Update(Read<F>),
     Abdicate(oneshot::Sender<()>),
 }
 
@@ -117,6 +118,25 @@ impl<F: Framework> Handle<F> {
         then: impl FnOnce(T) -> U + Send + 'static,
     ) -> Result<U, Failure> {
         self.read(|core| read(core), then).await
+    }
+
+    /// Changes the core directly, and steps it with a tick, which must return the change's records.
+    /// Returns once those are durable. Prefer [`Self::ask`] if you can add a request.
+    ///
+    /// # Errors
+    /// As [`Self::ask`].
+    pub async fn update<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut F) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        self.send(|reply| {
+            Message::Update(Box::new(move |core| {
+                let value = change(core);
+                let release: Release = Box::new(move || drop(reply.send(value)));
+                Some(release)
+            }))
+        })
+        .await
     }
 
     /// Reads the core without waiting for a commit. Use it for metrics and hints only.

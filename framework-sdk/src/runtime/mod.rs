@@ -9,7 +9,7 @@
 //! - `config`, `descriptor`, `running`: how a process starts and stops.
 //! - `leadership`: the election. `driver`: the loop that owns the core. `handle`: the way to it.
 //! - `process`, `routes`, `forward`, `failure`, `builtin`: HTTP. `signature`: access keys.
-//! - `metrics`, [`traces`]: monitoring.
+//! - `metrics`, [`traces`]: monitoring. [`volumes`]: the schema of `/v1/volumes`.
 
 mod basic;
 mod builtin;
@@ -30,6 +30,7 @@ mod service;
 mod signature;
 mod storage;
 pub mod traces;
+pub mod volumes;
 
 pub use anyhow;
 pub use axum;
