@@ -6,6 +6,7 @@ use allotment_proto::convert::{resources_from_wire, variable_from_wire};
 use allotment_proto::mesos::framework_info::capability::Type;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
+use allotment_proto::single_user;
 use allotment_types::{AgentId, ExecutorId, Fixed, FrameworkId, Name, Resources, Role, TaskId};
 
 use super::check;
@@ -292,6 +293,23 @@ pub(super) fn disk_bytes(resources: &Resources) -> Option<u64> {
     (disk > 0).then(|| disk.saturating_mul(1 << 20) / 1000)
 }
 
+/// Running a task as the wrong user would give it that user's files and keys.
+fn check_user(settings: &Settings, host_user: Option<&str>) -> Result<(), String> {
+    let mut attributes = settings.attributes.iter();
+    let only = attributes.find(|it| it.name == single_user::ATTRIBUTE);
+    match only.and_then(|it| it.text.as_ref()).zip(host_user) {
+        Some((only, user)) if !single_user::accepts(&only.value, user) => {
+            let own = only.value.split('/').next().unwrap_or_default();
+            Err(format!(
+                " must run as {user}, but the agent on {} runs as {own} and cannot change its user; \
+                 use an agent that runs as root. With --no-switch-user, this one runs all tasks as {own}",
+                settings.hostname
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn lay_out(
     settings: &Settings,
     agent: &AgentId,
@@ -308,6 +326,7 @@ fn lay_out(
         own,
     } = wanted;
     let invalid = |what: String| Refusal::invalid(format!("{subject}{what}"));
+    check_user(settings, command.effective_host_user(framework)).map_err(invalid)?;
     // As it was asked for: what it holds names volumes as the agent does, without the place where
     // this container wants them.
     let asked =

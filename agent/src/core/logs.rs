@@ -36,6 +36,17 @@ impl LogBounds {
     }
 }
 
+impl super::Launch {
+    /// See [`allotment_proto::output_files`].
+    pub(crate) fn hides_output_files(&self) -> bool {
+        let mut names = self.environment.iter().map(|(name, _)| name);
+        names.any(|name| name == allotment_proto::output_files::HIDE_VARIABLE)
+            && self.confinement.terminal.is_none()
+            && self.nested.is_none()
+            && self.attempt.is_none()
+    }
+}
+
 /// The bounds of a task with this environment.
 pub(super) fn bounds(
     default: LogBound,

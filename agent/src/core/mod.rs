@@ -64,6 +64,7 @@ mod standalone;
 mod startup;
 pub mod task;
 mod tasks;
+pub(crate) mod volume_holders;
 pub mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -59,6 +59,11 @@ impl Core {
             info: &launch.framework,
             running: &launch.running_executors,
         };
+        if let Err(refusal) = self.check_writers(&from, launch.group_executor.as_deref(), &tasks) {
+            for task in std::mem::take(&mut tasks) {
+                self.refuse(now, &from, task, &refusal, step);
+            }
+        }
         match launch.group_executor.as_deref() {
             Some(_) if tasks.is_empty() => {}
             Some(executor) if executor::is_default(executor) => {

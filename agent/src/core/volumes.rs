@@ -42,7 +42,7 @@ pub(crate) fn is_mount_root(directory: &Path) -> bool {
 }
 
 /// Where a volume lies, as in [`Mounted::folder`]; Mesos lays them out so.
-fn folder(lot: &Lot, volume: &PersistentVolume) -> String {
+pub(crate) fn folder(lot: &Lot, volume: &PersistentVolume) -> String {
     // Roles hold no spaces, so `eng/web` and `eng web` cannot be mixed up.
     let role = lot.reserved_for().map_or("*", |role| role.as_str());
     let below = format!("volumes/roles/{}/{}", role.replace('/', " "), volume.id);

@@ -137,6 +137,7 @@ impl Driver {
     async fn turn(&mut self, batch: &mut Vec<Input>) -> Result<bool, String> {
         let mut all = Effects::none();
         for input in batch.drain(..) {
+            super::copy_marker::on_input(&self.work_dir, &input)?;
             if let (Input::Stop, Some(link)) = (&input, &self.link) {
                 link.leave();
             }

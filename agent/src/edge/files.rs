@@ -13,6 +13,7 @@ use allotment_proto::allot::sandbox_server::Sandbox;
 use allotment_proto::allot::{
     SandboxChunk, SandboxEntry, SandboxListRequest, SandboxListResponse, SandboxReadRequest,
 };
+use allotment_proto::output_files;
 use allotment_security::Right;
 use allotment_types::{AgentId, FrameworkId, TaskId};
 use nix::errno::Errno;
@@ -221,7 +222,9 @@ pub(super) fn open_beneath(sandbox: &Path, path: &str, flags: OFlag) -> Result<F
 }
 
 pub(super) fn open_file(sandbox: &Path, path: &str) -> Result<File, Status> {
-    let file = open_beneath(sandbox, path, OFlag::empty())?;
+    let is_hidden = output_files::is_stream(path) && output_files::are_hidden(sandbox);
+    let prefix = if is_hidden { output_files::PREFIX } else { "" };
+    let file = open_beneath(sandbox, &format!("{prefix}{path}"), OFlag::empty())?;
     let kind = file
         .metadata()
         .map_err(|error| Status::internal(error.to_string()))?

@@ -34,6 +34,9 @@ fn needs(route: &str) -> Needs {
         // They filter what they list, and check more for changes.
         "/api/v1" | "/state" | "/version" | "/logging/toggle" => Needs::Somewhere(Right::View),
         "/containers" | "/monitor/statistics" => Needs::Somewhere(Right::View),
+        "/allot.v1.Volumes/List" => Needs::Somewhere(Right::View),
+        // They read and write the files of every user.
+        _ if route.starts_with("/allot.v1.Volumes/") => Needs::Everywhere(Right::Administer),
         "/flags" => Needs::Everywhere(Right::View),
         _ if route.starts_with("/allot.v1.Executor/") => Needs::Nothing,
         // They ask the door themselves.
@@ -111,7 +114,9 @@ pub(super) async fn gate(
 
 /// Whether a call goes to the audit log even if it is allowed.
 fn is_change(call: &str) -> bool {
-    call.starts_with("Containers/") || ["Images/Pull", "Images/Remove"].contains(&call)
+    call.starts_with("Containers/")
+        || (call.starts_with("Volumes/") && call != "Volumes/List")
+        || ["Images/Pull", "Images/Remove"].contains(&call)
 }
 
 /// Checks that the caller may act as a Unix user of this host, who may be given by number.

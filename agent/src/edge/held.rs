@@ -53,6 +53,12 @@ impl Held {
         None
     }
 
+    /// Whether the creation of this volume's directory is still waiting.
+    pub(super) fn creates_volume(&self, directory: &str) -> bool {
+        let mut effects = self.effects.iter();
+        effects.any(|effect| matches!(effect, Effect::MakeVolume { folder } if folder == directory))
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.effects.len() >= LEN_MAX
     }

@@ -1,4 +1,4 @@
-//! The agent's port: the Sandbox, Containers, Images and Executor services, Mesos' APIs,
+//! The agent's port: the Sandbox, Containers, Images, Volumes and Executor services, Mesos' APIs,
 //! `/metrics` and `/health`.
 
 use allotment_proto::MESSAGE_LEN_MAX;
@@ -6,6 +6,7 @@ use allotment_proto::allot::containers_server::ContainersServer;
 use allotment_proto::allot::executor_server::ExecutorServer;
 use allotment_proto::allot::images_server::ImagesServer;
 use allotment_proto::allot::sandbox_server::SandboxServer;
+use allotment_proto::allot::volumes_server::VolumesServer;
 use allotment_types::{Name, Resources, Timestamp};
 use axum::Router;
 use axum::extract::State;
@@ -25,6 +26,7 @@ use super::images::ImageService;
 use super::mesos::sessions::Sessions;
 use super::mesos::{Operator, Process};
 use super::query::Query;
+use super::volumes::VolumeService;
 use crate::clock;
 use crate::core::Overview;
 
@@ -55,6 +57,10 @@ pub(super) fn router(
     let usage = super::usage::router(files.queries.clone());
     let (queries, sessions) = (files.queries.clone(), Sessions::new(exec.clone()));
     let operator = Operator::new(process, queries.clone(), sessions, images.images.clone());
+    let volumes = VolumeService {
+        work_dir: files.work_dir.clone(),
+        queries: queries.clone(),
+    };
     let service = SandboxServer::new(files).max_decoding_message_size(MESSAGE_LEN_MAX);
     let containers = ContainersServer::new(exec).max_decoding_message_size(MESSAGE_LEN_MAX);
     let calls = ExecutorServer::new(executors.clone()).max_decoding_message_size(CALL_LEN_MAX);
@@ -62,6 +68,7 @@ pub(super) fn router(
         .add_service(containers)
         .add_service(calls)
         .add_service(ImagesServer::new(images))
+        .add_service(VolumesServer::new(volumes))
         .into_axum_router()
         .merge(
             Router::new()
@@ -188,6 +195,11 @@ fn registry(overview: &Overview, uptime: f64) -> Registry {
         "slave_sandboxes_kept",
         "Sandboxes of terminated tasks awaiting garbage collection",
         count(overview.sandboxes_kept),
+    );
+    gauge(
+        "slave_persistent_volumes",
+        "Persistent volumes on the agent",
+        count(overview.total.volumes().count()),
     );
     gauge(
         "slave_cpus_revocable_total",

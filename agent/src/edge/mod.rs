@@ -6,6 +6,7 @@
 //! - `exec`: programs beside tasks; `attach`: tasks' own terminals; `nested`: containers in
 //!   containers; `probe`: checks of tasks.
 //! - `images`: what an agent has of them. `sampler`: CPU and memory samples for accounting.
+//! - `volumes`: their export and import. `copy_marker`: a work directory that is a copy of another.
 //! - `cpu_sampler`: measures containers for oversubscription. `host_sampler`: measures the disk.
 //! - `executors`: connections of custom executors; `executor_grpc`: how they come over gRPC.
 //! - `guard`: who may use the port. `http`: the port, with `files`, `follow`, `usage` and `mesos`, the APIs that Mesos' clients know.
@@ -18,6 +19,7 @@ mod address;
 mod allocation;
 mod attach;
 mod checkpoint;
+mod copy_marker;
 mod cpu_sampler;
 mod detect;
 mod driver;
@@ -43,6 +45,7 @@ mod sampler;
 mod store;
 mod streams;
 mod usage;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -191,6 +194,8 @@ async fn start_agent(mut config: Config) -> Result<Running, StartError> {
         folder: work_dir.clone(),
         source,
     };
+    copy_marker::check(&work_dir)
+        .map_err(|why| unusable(io::Error::new(io::ErrorKind::InvalidData, why)))?;
     let lifecycle = config.lifecycle;
     if lifecycle.is_ephemeral {
         (config.attributes).push_text(Config::EPHEMERAL_ATTRIBUTE, "true");
@@ -199,6 +204,10 @@ async fn start_agent(mut config: Config) -> Result<Running, StartError> {
     }
     if lifecycle.follows_batch_job {
         config.isolators.job_gpus = allocation::gpus().unwrap_or_default();
+    }
+    let submit_host = allocation::slurm_submit_host(lifecycle.follows_batch_job);
+    if let Some(host) = submit_host.as_ref().filter(|host| !host.is_empty()) {
+        (config.attributes).push_text(allotment_proto::pools::SUBMIT_HOST, host);
     }
     let end = allocation::end(&lifecycle, started).await;
     if let Some((at, _)) = &end {
@@ -265,8 +274,12 @@ async fn start_agent(mut config: Config) -> Result<Running, StartError> {
     };
     provisioner.shared_networks().recover_held(&held_networks);
     provisioner.tidy().await;
+    let mut events = inputs.clone();
+    if submit_host.is_some() && !config.tasks_outlive_agent {
+        events = allocation::cancellation::hold_exits(events).map_err(unusable)?;
+    }
     let containerizer =
-        Containerizer::start(container_settings, earlier_containers, inputs.clone()).await?;
+        Containerizer::start(container_settings, earlier_containers, events).await?;
     if config.oversubscription.is_some() {
         if let Err(error) = cpu_sampler::require_cpu_isolator(&containerizer.found) {
             containerizer.stop().await;
@@ -486,6 +499,14 @@ fn settings(
     let isolation = Isolator::summary(&containerizer.isolation.iter().copied().collect());
     let mut attributes = config.attributes.clone();
     attributes.push_text(Config::ISOLATION_ATTRIBUTE, &isolation);
+    let uid = nix::unistd::geteuid();
+    if config.credentials.are_there() && config.switch_user && !uid.is_root() {
+        let name = allotment_security::accounts::current_user();
+        attributes.push_text(
+            allotment_proto::single_user::ATTRIBUTE,
+            &format!("{name}/{uid}"),
+        );
+    }
     let environment = detect::environment();
     if !attributes.has(Config::PLATFORM_ATTRIBUTE) {
         let path = environment.iter().find(|(name, _)| name == "PATH");

@@ -51,6 +51,14 @@ pub(super) fn describe(path: &str, runs_images: bool) -> String {
         facts.extend(cpu_flags().iter().flat_map(|flags| processor(flags)));
     }
     facts.extend(find(path, "java").iter().flat_map(|program| java(program)));
+    let versions = (6..30)
+        .map(|minor| format!("3.{minor}"))
+        .chain(["3".to_owned()]);
+    let pythons: Vec<_> = versions
+        .filter(|it| find(path, &format!("python{it}")).is_some())
+        .collect();
+    facts.push(("python", pythons.join(" ")));
+    facts.push(("node", find(path, "node").is_some().to_string()));
     let formats = match (runs_images, find(path, UNSQUASHFS)) {
         (false, _) => "",
         (true, None) => "dir",

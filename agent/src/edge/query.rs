@@ -7,6 +7,8 @@ use allotment_types::{ExecutorId, FrameworkId, TaskId};
 use tokio::sync::oneshot;
 
 use super::driver::Driver;
+use crate::core::volume_holders::VolumeHolders;
+use crate::core::volumes::folder;
 use crate::core::{
     Attachable, Command, ContainerId, CpuTarget, Launch, ListedContainer, Listing, NestedId,
     NestedState, NestedView, NoEntry, Overview, Point, TokenlessExecutor,
@@ -17,6 +19,7 @@ use crate::core::{
 pub(super) enum Query {
     Overview(oneshot::Sender<Overview>),
     Listing(oneshot::Sender<Listing>),
+    Volumes(oneshot::Sender<VolumeHolders>),
     /// Answers at once with all containers, and the bytes in those sandboxes that are measured.
     Containers(oneshot::Sender<(Vec<ListedContainer>, BTreeMap<ContainerId, u64>)>),
     TokenlessExecutors(oneshot::Sender<Vec<TokenlessExecutor>>),
@@ -81,6 +84,14 @@ impl Driver {
             }
             Query::Listing(reply) => {
                 let _ = reply.send(self.core.listing());
+            }
+            Query::Volumes(reply) => {
+                let mut holders = self.core.volume_holders();
+                // Creating a volume empties its directory, so nothing may be imported before that.
+                holders.disks = holders.disks.filter(|_, lot| {
+                    (lot.volume()).is_none_or(|it| !self.held.creates_volume(&folder(lot, it)))
+                });
+                let _ = reply.send(holders);
             }
             Query::Containers(reply) => {
                 let _ = reply.send((

@@ -38,7 +38,11 @@ pub(super) struct Store {
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The file system refuses.
-    #[error("cannot use the work directory {}; check that it is writable", folder.display())]
+    #[error(
+        "cannot use the work directory {}{}",
+        folder.display(),
+        if source.kind() == io::ErrorKind::InvalidData { "" } else { "; check that it is writable" }
+    )]
     Folder {
         /// Which folder.
         folder: PathBuf,

@@ -11,7 +11,9 @@ use tokio::sync::{mpsc, watch};
 use crate::core::Input;
 
 /// Monitoring requests, which never stop, are not among these.
-const PATHS: [&str; 4] = [
+const PATHS: [&str; 6] = [
+    "/allot.v1.Volumes/Export",
+    "/allot.v1.Volumes/Import",
     "/allot.v1.Sandbox/",
     "/allot.v1.Containers/",
     "/allot.v1.Images/Pull",

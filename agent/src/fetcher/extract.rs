@@ -137,6 +137,7 @@ pub(super) fn extract(
         .map_err(|errno| format!("the sandbox cannot be opened: {}", errno.desc()))?;
     let mut unpacker = Unpacker {
         root,
+        sandbox: folder.to_owned(),
         budget: Budget {
             limits,
             archive_len,
@@ -159,6 +160,7 @@ pub(super) fn extract(
 #[derive(Debug)]
 struct Unpacker {
     root: OwnedFd,
+    sandbox: PathBuf,
     budget: Budget,
 }
 
@@ -174,7 +176,7 @@ impl Unpacker {
             if entry.header().entry_type() == Type::XGlobalHeader {
                 continue;
             }
-            let path = checked(&entry.path().map_err(damaged)?)?;
+            let path = checked(&entry.path().map_err(damaged)?, &self.sandbox)?;
             let header = entry.header();
             let mode = header.mode().unwrap_or(0o644);
             let link = entry
@@ -208,7 +210,7 @@ impl Unpacker {
             self.budget.entry()?;
             let mut entry = archive.by_index(i).map_err(damaged)?;
             let name = entry.name().map_err(damaged)?;
-            let Some(path) = checked(Path::new(name.as_ref()))? else {
+            let Some(path) = checked(Path::new(name.as_ref()), &self.sandbox)? else {
                 continue;
             };
             let mode = entry.unix_mode().unwrap_or(0o644);
@@ -320,7 +322,7 @@ impl Unpacker {
     }
 
     fn hard_link(&self, path: &Path, to: &Path) -> Result<(), String> {
-        let Some(to) = checked(to)? else {
+        let Some(to) = checked(to, &self.sandbox)? else {
             return Err(refused(path, "is a link to the sandbox itself"));
         };
         let made = self.parent(&to, Links::Refused).and_then(|(from, old)| {
@@ -349,7 +351,7 @@ fn replace(parent: &OwnedFd, name: &Path) -> Result<(), Errno> {
 }
 
 /// The path of an entry, without `.`; `None` for the sandbox itself.
-fn checked(path: &Path) -> Result<Option<PathBuf>, String> {
+fn checked(path: &Path, sandbox: &Path) -> Result<Option<PathBuf>, String> {
     let plain: PathBuf = path
         .components()
         .filter(|part| *part != Component::CurDir)
@@ -360,7 +362,7 @@ fn checked(path: &Path) -> Result<Option<PathBuf>, String> {
     if !is_inside(&plain) {
         return Err(refused(path, "is outside the sandbox"));
     }
-    if is_output(&plain) {
+    if is_output(&plain, sandbox) {
         return Err(refused(path, "would overwrite the task's stdout or stderr"));
     }
     Ok(Some(plain))

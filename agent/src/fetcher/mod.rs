@@ -117,7 +117,7 @@ impl Fetcher {
         sandbox: &Path,
         user: Option<&Switch>,
     ) -> Result<(), String> {
-        let target = sandbox.join(output_name(uri)?);
+        let target = sandbox.join(output_name(uri, sandbox)?);
         // An executable is wanted as it is (Mesos, `fetcher.md`).
         let kind = if uri.extract && !uri.executable {
             Kind::of(base_name(&uri.value))

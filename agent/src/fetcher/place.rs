@@ -5,11 +5,13 @@ use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
+use allotment_proto::output_files::{HIDDEN, PLAIN, are_hidden};
+
 use super::{Switch, as_user, disk};
 use crate::core::launch::Uri;
 
 /// Where a file goes, relative to the sandbox.
-pub(super) fn output_name(uri: &Uri) -> Result<PathBuf, String> {
+pub(super) fn output_name(uri: &Uri, sandbox: &Path) -> Result<PathBuf, String> {
     let name = uri
         .output_file
         .as_deref()
@@ -21,7 +23,7 @@ pub(super) fn output_name(uri: &Uri) -> Result<PathBuf, String> {
              without `..`"
         ));
     }
-    if is_output(relative) {
+    if is_output(relative, sandbox) {
         return Err(format!(
             "its output file {name:?} would overwrite the task's stdout or stderr; rename it"
         ));
@@ -47,8 +49,9 @@ pub(super) fn is_inside(path: &Path) -> bool {
 }
 
 /// Whether the task's own output is written there.
-pub(super) fn is_output(path: &Path) -> bool {
-    path == Path::new("stdout") || path == Path::new("stderr")
+pub(super) fn is_output(path: &Path, sandbox: &Path) -> bool {
+    let is_among = |names: [&str; 2]| names.map(Path::new).contains(&path);
+    is_among(HIDDEN) || (is_among(PLAIN) && !are_hidden(sandbox))
 }
 
 /// A file that disappears unless it is finished.
@@ -119,10 +122,10 @@ mod tests {
     #[test]
     fn an_output_file_cannot_leave_the_sandbox() {
         for output in ["../x", "/etc/x", "a/../../x", "", ".", "stdout"] {
-            let error = output_name(&uri("/data/x", Some(output))).unwrap_err();
+            let error = output_name(&uri("/data/x", Some(output)), "/none".as_ref()).unwrap_err();
             assert!(error.contains(&format!("{output:?}")), "{error}");
         }
-        let named = output_name(&uri("http://h/a/b.txt?x=/../y", None)).unwrap();
+        let named = output_name(&uri("http://h/a/b.txt?x=/../y", None), "/none".as_ref()).unwrap();
         assert_eq!(named, Path::new("b.txt"));
     }
 }

@@ -9,6 +9,7 @@ use std::fs::File;
 use std::io::Write;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
+use allotment_proto::output_files::{HIDDEN, PLAIN};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, FcntlArg, OFlag, fcntl, openat, renameat};
 use nix::sys::prctl;
@@ -31,6 +32,8 @@ pub(in super::super) struct Bound {
     pub(in super::super) files_max: u32,
     /// For stderr: the task writes to the pipe of stdout instead, and this file stays empty.
     pub(in super::super) to_stdout: bool,
+    /// The file gets its hidden name.
+    pub(in super::super) is_hidden: bool,
 }
 
 /// What one task writes.
@@ -87,8 +90,9 @@ impl Logs {
             Ok((Stream::open(name, sandbox, owner, bound, pipe)?, end))
         };
         let [stdout, stderr] = bounds;
-        let (out, out_end) = open("stdout", stdout)?;
-        let (err, err_end) = open("stderr", stderr)?;
+        let names = if stdout.is_hidden { HIDDEN } else { PLAIN };
+        let (out, out_end) = open(names[0], stdout)?;
+        let (err, err_end) = open(names[1], stderr)?;
         let err_end = if stderr.to_stdout {
             out_end.try_clone().map_err(|_| Errno::EMFILE)?
         } else {

@@ -80,6 +80,7 @@ pub(in super::super) fn bounds(launch: &Launch) -> [Bound; 2] {
         size_max,
         files_max,
         to_stdout: false,
+        is_hidden: launch.logs.as_ref().is_some_and(|logs| logs.are_hidden),
     };
     let of = |logs: &messages::Logs| {
         [

@@ -333,6 +333,9 @@ pub(in super::super) struct Logs {
     pub(in super::super) stderr_size_max: u64,
     #[prost(uint32, tag = "4")]
     pub(in super::super) stderr_files_max: u32,
+    /// The files get the names in `allotment_proto::output_files::HIDDEN`.
+    #[prost(bool, tag = "5")]
+    pub(in super::super) are_hidden: bool,
 }
 
 /// What a running container is to hold.

@@ -18,6 +18,7 @@
 //! - `devices`: GPUs and device files, with `cdi` specifications. `named_volumes`: Docker's.
 //! - `user`: host accounts; `id_ranges`: host ids for the other users of their images.
 //! - `permissions`: who can enter the work directory; `volume_owner`: who owns a persistent volume.
+//! - `volume_transfer`: export and import, as a `volume_archive` and under a `volume_seal`.
 //! - `sandbox`: made before a container starts, looked at after it ended. `disk`: measured.
 
 mod attach;
@@ -33,7 +34,7 @@ pub(crate) mod handle;
 mod id_ranges;
 mod image_root;
 mod launch_error;
-mod named_volumes;
+pub(crate) mod named_volumes;
 pub(crate) mod nested;
 mod news;
 mod orders;
@@ -51,8 +52,11 @@ pub(crate) mod shared_networks;
 mod staging;
 mod terminal;
 mod user;
+mod volume_archive;
 mod volume_owner;
 mod volume_plugins;
+pub(crate) mod volume_seal;
+pub(crate) mod volume_transfer;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,9 +1,10 @@
 //! Docker's named volumes: directories that an agent keeps for each host user.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::unistd::geteuid;
 
+use super::permissions::directories_in;
 use super::user::User;
 use crate::core::Launch;
 use crate::core::confinement::Source;
@@ -22,4 +23,28 @@ pub(super) fn resolve(launch: &mut Launch, work_dir: &Path, host_user: &User) {
             volume.source = Some(Source::Persistent(path));
         }
     }
+}
+
+/// The directory and the name of the volume `UID/NAME`, if that is a valid id.
+pub(crate) fn locate<'a>(work_dir: &Path, id: &'a str) -> Option<(PathBuf, &'a str)> {
+    let (uid, name) = id.split_once('/')?;
+    let uid: u32 = uid.parse().ok()?;
+    let is_valid = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
+    is_valid.then(|| (work_dir.join(format!("{NAMED_VOLUMES}/{uid}/{name}")), name))
+}
+
+/// The ids of all named volumes. Blocks.
+pub(crate) fn list(work_dir: &Path) -> Vec<String> {
+    let top = work_dir.join(NAMED_VOLUMES);
+    let mut ids = Vec::new();
+    for user in directories_in(&top) {
+        for volume in directories_in(&user) {
+            let id = volume.strip_prefix(&top).ok().and_then(Path::to_str);
+            ids.extend(id.map(str::to_owned));
+        }
+    }
+    ids
 }

@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use allotment_images::run_options::signal_number;
+use allotment_proto::output_files;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -336,7 +337,8 @@ impl Supervisor {
     ) -> Result<messages::Launch, String> {
         let image = provided.and_then(|provided| provided.image.as_ref());
         let variable = |(name, value)| format!("{name}={value}");
-        let env = match image {
+        let are_hidden = launch.hides_output_files();
+        let mut env: Vec<String> = match image {
             Some(image) => {
                 let has_terminal = launch.confinement.terminal.is_some();
                 let env = image.record.environment(&launch.environment, has_terminal);
@@ -344,6 +346,7 @@ impl Supervisor {
             }
             None => machines_env(launch, user, sandbox),
         };
+        env.retain(|it| !it.starts_with(output_files::HIDE_VARIABLE));
         let asked = launch.image.as_deref();
         let own_program = asked.and_then(|asked| Some((asked, asked.arguments.as_ref()?)));
         let (program, argv) = match (image, own_program) {
@@ -373,7 +376,8 @@ impl Supervisor {
             pids_max: self.settings.pids_max,
             framework: launch.sandbox.framework.as_str().to_owned(),
             beside: None,
-            logs: launch.logs.are_set().then(|| messages::Logs {
+            logs: (launch.logs.are_set() || are_hidden).then(|| messages::Logs {
+                are_hidden,
                 stdout_size_max: launch.logs.stdout.size_max.unwrap_or(0),
                 stdout_files_max: launch.logs.stdout.files_max,
                 stderr_size_max: launch.logs.stderr.size_max.unwrap_or(0),

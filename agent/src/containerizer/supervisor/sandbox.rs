@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use allotment_images::remove::remove_all;
 use allotment_proto::allot;
+use allotment_proto::output_files::{self, HIDDEN, PLAIN};
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{Gid, Uid, chown};
 
@@ -166,10 +167,16 @@ pub(crate) fn summary(sandbox: &Path) -> allot::SandboxSummary {
             continue;
         };
         let size_bytes = metadata.len();
-        match name.as_str() {
-            "stdout" => summary.stdout_bytes = size_bytes,
-            "stderr" => summary.stderr_bytes = size_bytes,
-            _ => summary.files.push(allot::SandboxFile { name, size_bytes }),
+        let is_plain = PLAIN.contains(&name.as_str());
+        let streams = if is_plain && !output_files::are_hidden(sandbox) {
+            PLAIN
+        } else {
+            HIDDEN
+        };
+        match streams.iter().position(|stream| *stream == name) {
+            Some(0) => summary.stdout_bytes = size_bytes,
+            Some(_) => summary.stderr_bytes = size_bytes,
+            None => summary.files.push(allot::SandboxFile { name, size_bytes }),
         }
         if summary.files.len() > 10_000 {
             // A task may leave millions; the first that the disk gives must do.

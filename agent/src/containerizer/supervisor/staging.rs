@@ -55,6 +55,11 @@ impl Supervisor {
                 }
                 // First, because the files may include credentials for the image.
                 if !launch.uris.is_empty() {
+                    // The fetcher protects the plain names unless this file exists.
+                    if launch.hides_output_files() {
+                        let stream = sandbox.join(allotment_proto::output_files::HIDDEN[0]);
+                        let _fails_later_too = tokio::fs::File::create_new(stream).await;
+                    }
                     let _permit = fetches.acquire().await;
                     fetcher
                         .fetch(&launch.uris, &sandbox, user.on_host().as_ref())

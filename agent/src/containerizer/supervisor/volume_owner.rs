@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::super::protocol::id_map::{Mapping, RANGE_LEN};
 use super::containers::Live;
 use super::user::User;
-use super::{permissions, sandbox};
+use super::{permissions, sandbox, volume_seal};
 use crate::core::confinement::Source;
 use crate::core::volumes::is_mount_root;
 use crate::core::{ContainerId, Launch};
@@ -132,6 +132,7 @@ impl VolumeOwners {
         container: &ContainerId,
         user: &User,
     ) -> Result<(), String> {
+        volume_seal::check(&self.work_dir, &used.volume).map_err(|error| error.to_string())?;
         let turn = {
             let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
             turns.retain(|_, turn| Arc::strong_count(turn) > 1);
@@ -272,7 +273,7 @@ pub(super) fn forget(work_dir: &Path, volume: &Path) -> io::Result<()> {
     }
 }
 
-fn record_path(work_dir: &Path, volume: &Path) -> PathBuf {
+pub(super) fn record_path(work_dir: &Path, volume: &Path) -> PathBuf {
     match volume.strip_prefix(work_dir) {
         Ok(relative) => work_dir.join("meta").join(relative),
         Err(_) => disk_records(work_dir, volume).join("owner"),

@@ -2,9 +2,11 @@
 //!
 //! - `limits`: CPU and memory, from cgroups, CPU affinity, Slurm and HTCondor.
 //! - `end`: when the batch job ends.
+//! - `cancellation`: the exits of tasks when Slurm cancels the job.
 //!
-//! Both are pure functions of a [`Facts`]. This file reads the real ones, and logs the result.
+//! The first two are pure functions of a [`Facts`]. This file reads the real ones, and logs the result.
 
+pub(super) mod cancellation;
 mod end;
 mod limits;
 
@@ -22,6 +24,14 @@ pub(super) use limits::Limits;
 
 /// A busy Slurm controller must not keep the agent from starting.
 const SQUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The host from which this process's Slurm job was submitted, or an empty name if that is unknown.
+/// `None` outside a Slurm job.
+pub(super) fn slurm_submit_host(follows_batch_job: bool) -> Option<String> {
+    let facts = Process { follows_batch_job };
+    let host = || facts.variable("SLURM_SUBMIT_HOST").unwrap_or_default();
+    facts.is_slurm_job().then(host)
+}
 
 /// Files and environment variables.
 trait Facts {

@@ -11,15 +11,16 @@ use std::path::{Path, PathBuf};
 use allotment_images::remove::remove_all;
 use nix::unistd::{getegid, geteuid};
 
-use super::super::{permissions, volume_owner};
+use super::super::{permissions, volume_owner, volume_seal};
 use crate::core::volumes::is_mount_root;
 
 /// Belongs to the file system.
-const LOST_AND_FOUND: &str = "lost+found";
+pub(in super::super) const LOST_AND_FOUND: &str = "lost+found";
 
 /// Makes an empty directory for a volume; what lies there was left by one that is gone.
 pub(crate) fn make_volume(work_dir: &Path, folder: &str) -> io::Result<()> {
-    destroy_volume(work_dir, folder)?;
+    // A move seals its destination before the volume is created.
+    delete_files(work_dir, folder)?;
     prepare(work_dir, &work_dir.join(folder))
 }
 
@@ -40,6 +41,11 @@ pub(in super::super) fn prepare(work_dir: &Path, volume: &Path) -> io::Result<()
 /// Does away with a volume. Unless it is a MOUNT disk, it is out of the way even if this fails, so
 /// that another of its name never finds its files.
 pub(crate) fn destroy_volume(work_dir: &Path, folder: &str) -> io::Result<()> {
+    delete_files(work_dir, folder)?;
+    volume_seal::forget(work_dir, &work_dir.join(folder))
+}
+
+fn delete_files(work_dir: &Path, folder: &str) -> io::Result<()> {
     let volume = work_dir.join(folder);
     volume_owner::forget(work_dir, &volume)?;
     if is_mount_root(&volume) {
@@ -100,7 +106,7 @@ fn reset(root: &Path) -> io::Result<()> {
 }
 
 /// Follows no link.
-fn remove(entry: &fs::DirEntry) -> io::Result<()> {
+pub(in super::super) fn remove(entry: &fs::DirEntry) -> io::Result<()> {
     if entry.file_type()?.is_dir() {
         remove_all(&entry.path())
     } else {

@@ -1,0 +1,39 @@
+//! Keeps the tasks that Slurm kills with the agent's job from being reported as finished.
+//!
+//! With `proctrack/linuxproc`, every process of the job gets SIGTERM, and a task may exit before the
+//! agent gets its own. Slurm first sends SIGCONT to all of them, so exits are held back from then on.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+
+use crate::core::Input;
+
+/// Without a SIGTERM in this time, the job was only resumed.
+const HOLD: Duration = Duration::from_secs(5);
+
+/// Returns the sender for the containerizer of an agent that stops on SIGTERM.
+pub(in super::super) fn hold_exits(core: mpsc::Sender<Input>) -> io::Result<mpsc::Sender<Input>> {
+    let mut continued = signal(SignalKind::from_raw(libc::SIGCONT))?;
+    let mut terminated = signal(SignalKind::terminate())?;
+    let (sender, mut events) = mpsc::channel(core.max_capacity());
+    tokio::spawn(async move {
+        loop {
+            let input = tokio::select! {
+                biased;
+                _ = continued.recv() => match tokio::time::timeout(HOLD, terminated.recv()).await {
+                    Ok(_) => Input::Stop,
+                    Err(_) => continue,
+                },
+                _ = terminated.recv() => Input::Stop,
+                event = events.recv() => event?,
+            };
+            if core.send(input).await.is_err() {
+                return Some(());
+            }
+        }
+    });
+    Ok(sender)
+}

@@ -1,0 +1,37 @@
+//! Marks a work directory that the master found to be a copy of a running agent's, so that it does
+//! not take over with stale volumes when the original is down.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use allotment_proto::allot::master_message::Message;
+
+use crate::core::Input;
+
+const MARKER: &str = "meta/rejected-as-copy";
+
+/// Fails if `input` is such a rejection. It blocks then, and the agent must exit.
+pub(super) fn on_input(work_dir: &Path, input: &Input) -> Result<(), String> {
+    if let Input::Master { message, .. } = input
+        && let Some(Message::Rejected(rejected)) = &message.message
+        && rejected.leave == Some(false)
+    {
+        let (marker, message) = (work_dir.join(MARKER), &rejected.message);
+        fs::write(&marker, message)
+            .and_then(|()| File::open(&marker)?.sync_all())
+            .map_err(|error| format!("{message}; cannot write {}: {error}", marker.display()))?;
+        return check(work_dir);
+    }
+    Ok(())
+}
+
+/// Fails if the directory is marked.
+pub(super) fn check(work_dir: &Path) -> Result<(), String> {
+    let marker = work_dir.join(MARKER);
+    fs::read_to_string(&marker).map_or(Ok(()), |message| {
+        Err(format!(
+            "{message}. To use this copy instead, stop the other agent and its tasks, and delete {}",
+            marker.display()
+        ))
+    })
+}
