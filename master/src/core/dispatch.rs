@@ -47,7 +47,7 @@ impl Core {
             // accounting/
             Said::Usage(report) => self.on_usage_report(conn, agent, report),
             // That it was heard is noted by now.
-            Said::Pong(_) => {}
+            Said::Pong(pong) => self.on_pong(agent, pong.sequence),
             // network/
             Said::Network(report) => self.on_network_report(conn, agent, report),
             Said::NetworkApplied(applied) => self.on_network_applied(agent, applied.revision),

@@ -58,6 +58,7 @@ pub(in super::super) struct Agent {
     /// What frameworks said when they were asked to leave.
     pub(in super::super) answers: BTreeMap<FrameworkId, Answer>,
     pub(in super::super) attempts: Attempts,
+    pub(super) machine: super::copies::MachineIdentity,
     /// It is registered and does not answer.
     pub(in super::super) silent: bool,
     /// Its latest report about its machine.
@@ -97,6 +98,7 @@ impl Agent {
             maintenance: MaintenanceState::default(),
             answers: BTreeMap::new(),
             attempts: Attempts::default(),
+            machine: super::copies::MachineIdentity::default(),
             silent: false,
             host: None,
             registered_at: None,

@@ -14,6 +14,7 @@ use super::super::out::About;
 use super::super::tasks::task::PendingKill;
 use super::super::timers::Timer;
 use super::agent::{Agent, AgentState};
+use super::copies::Objection;
 use super::registration::Registration;
 
 /// The attribute of an agent that runs with `--ephemeral`.
@@ -88,6 +89,7 @@ impl Core {
 
     fn on_register(&mut self, conn: ConnId, mut register: allot::Register) {
         let host = register.host.take();
+        let boot_id = register.boot_id.clone();
         let registration = match Registration::new(register) {
             Ok(registration) => registration,
             Err(message) => return self.reject_agent(conn, message),
@@ -109,7 +111,14 @@ impl Core {
         }
         let mut registration = registration;
         if let Some(why) = self.comes_late(&id, registration.attempt.as_ref()) {
-            // Nobody is there any more who could be told.
+            // A replaced process that keeps connecting is alive, on another machine.
+            if let Some(agent) = self.agents.get_mut(&id)
+                && agent.is_elsewhere(&registration, &boot_id)
+            {
+                let hostname = &registration.info.hostname;
+                let message = format!("{} was rejected, because {why}", truncated(hostname));
+                agent.report_copy(self.out.now, hostname, &message);
+            }
             self.agent_conns.remove(&conn);
             self.out.close_agent(conn, why);
             return;
@@ -117,6 +126,18 @@ impl Core {
         if let Some(why) = self.is_another(&id, registration.info.certificate.as_deref()) {
             return self.reject_agent(conn, why);
         }
+        match self.check_for_copy(&id, &registration, &boot_id) {
+            Some(Objection::Undecided) => {
+                self.agent_conns.remove(&conn);
+                let why = format!("agent {id} still has a session, which is being checked");
+                return self.out.close_agent(conn, why);
+            }
+            Some(Objection::Suspected(why)) => return self.reject_agent(conn, why),
+            Some(Objection::Proven(why)) => return self.send_rejection(conn, why, Some(false)),
+            None => {}
+        }
+        let is_renamed =
+            (self.agents.get(&id)).is_some_and(|it| *it.hostname != *registration.info.hostname);
         let known = self.agents.contains_key(&id);
         let was_listed = self.agents.get(&id).is_some_and(Agent::is_allocatable);
         let kept = self.kept_total(&id, &registration);
@@ -167,6 +188,9 @@ impl Core {
             return;
         };
         agent.attempts.take(attempt);
+        agent
+            .machine
+            .on_admitted(boot_id, is_renamed.then_some(&agent.hostname));
         agent.registered_at.get_or_insert(self.out.now);
         if !was_listed {
             agent.idle_since = self.out.now;

@@ -49,6 +49,9 @@ impl Core {
         if !port.is_udp && port.port == self.config.info.port {
             return Some(taken("the masters"));
         }
+        if let Some(clash) = self.network.domains.component_clash(port) {
+            return Some(clash);
+        }
         let clash = |agent: &Agent| {
             let own = agent.wire_url.as_ref().map(|url| url.address.port);
             if !port.is_udp && own.is_some_and(|own| i64::from(own) == i64::from(port.port)) {

@@ -9,13 +9,24 @@ use allotment_types::FrameworkId;
 
 use super::super::registry::Namespace;
 use super::durable::{self, DomainClaim, Writes};
-use super::labels::is_dns_name;
+use super::labels::{Frontend, is_dns_name};
 use super::table::Table;
 
 /// Labels below `mesos` that have a meaning of their own.
 const RESERVED: [&str; 4] = ["", "leader", "master", "slave"];
 /// How many frameworks of one name appear in its record.
 const HOSTS_MAX: usize = 16;
+
+/// The shipped frameworks, and how many ports below its own each uses. Other frameworks could take
+/// any service's port by naming it in their URL.
+const COMPONENTS: [(&str, u32); 6] = [
+    ("batch", 0),
+    ("functions", 0),
+    ("kubernetes", 4),
+    ("pools", 0),
+    ("services", 0),
+    ("spark", 0),
+];
 
 type Principal = Option<String>;
 
@@ -34,6 +45,7 @@ struct Entry {
     /// Its own domain first.
     wanted: Vec<String>,
     host: Option<String>,
+    port: Option<u32>,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +65,8 @@ impl Entry {
             principal: info.principal.clone(),
             wanted: own.into_iter().chain(also).collect(),
             host: hosts.filter_map(|text| host_of(text)).next(),
+            port: (info.webui_url().rsplit_once(':'))
+                .and_then(|(_, rest)| rest.split('/').next()?.parse().ok()),
         }
     }
 }
@@ -65,6 +79,29 @@ pub(super) fn host_of(text: &str) -> Option<String> {
 }
 
 impl Domains {
+    /// Why a port cannot be published, if a shipped framework serves on it.
+    pub(super) fn component_clash(&self, port: Frontend) -> Option<String> {
+        let is_user = |(name, n_below): &&(&str, u32)| {
+            let domain = self.domains.get(*name);
+            let ids = domain
+                .and_then(|it| it.frameworks.get(&it.owner))
+                .into_iter()
+                .flatten();
+            let entries = ids.filter_map(|id| self.frameworks.get(id));
+            let trusted = entries.filter(|it| it.principal.as_deref().is_none_or(|it| it == *name));
+            // A privileged port in its URL is that of a proxy.
+            let mut ports = trusted.filter_map(|it| it.port).filter(|own| *own >= 1024);
+            ports.any(|own| (own - n_below..=own).contains(&port.port))
+        };
+        let (name, _) = COMPONENTS
+            .iter()
+            .find(is_user)
+            .filter(|_| port.is_published && !port.is_udp)?;
+        Some(format!(
+            "port {port} is used by the {name} framework; publish another port"
+        ))
+    }
+
     pub(super) fn load(stored: &Namespace) -> Self {
         let mut all = Self::default();
         for (name, claim) in durable::load::<DomainClaim>(stored) {

@@ -152,7 +152,16 @@ impl Member {
                     .as_ref()
                     .map(|s| service_membership(s, domain))
                 {
-                    Some(Ok(membership)) => asked.push(membership),
+                    Some(Ok(mut membership)) => {
+                        // An agent would take the port when its component restarts.
+                        membership.ports.retain(|port| {
+                            let clash = domains.component_clash(*port);
+                            clash
+                                .map(|why| problems.push(Problem::new("port", why)))
+                                .is_none()
+                        });
+                        asked.push(membership);
+                    }
                     Some(Err(why)) => problems.push(Problem::new("label", why)),
                     None => {}
                 }

@@ -120,7 +120,8 @@ impl Core {
             suspect: Some(self.is_suspect(agent)),
             reason: self
                 .why_suspect(agent)
-                .or_else(|| agent.disk_full().map(ToOwned::to_owned)),
+                .or_else(|| agent.disk_full().map(ToOwned::to_owned))
+                .or_else(|| agent.rejected_copy(self.out.now)),
             host: agent.host.as_deref().cloned(),
             draining_since: agent.maintenance.drain.since.map(Timestamp::as_secs_f64),
             drain_deadline: agent.maintenance.drain.deadline.map(Timestamp::as_secs_f64),

@@ -180,6 +180,34 @@ fn a_registration_that_comes_after_a_later_one_changes_nothing() {
 }
 
 #[test]
+fn another_boot_of_an_agent_is_admitted_only_if_the_first_stops_responding() {
+    for is_copy in [true, false] {
+        let mut c = Cluster::new();
+        let fw = c.framework("web");
+        let (agent, t) = running(&mut c, &fw, "t");
+        let other_boot = allot::Register {
+            boot_id: "another".to_owned(),
+            frameworks: vec![fw.info.clone()],
+            tasks: vec![record(&fw, &t, TaskState::TaskRunning)],
+            ..agent.register.clone()
+        };
+        let why = c.registers(other_boot.clone()).unwrap_err();
+        assert!(why.contains("being checked"), "{why}");
+        if is_copy {
+            c.pass(Duration::from_secs(1), &[&agent]);
+            let why = c.registers(other_boot).unwrap_err();
+            assert!(why.contains("is a copy"), "{why}");
+        } else {
+            c.pass(Duration::from_secs(6), &[]);
+            c.registers(other_boot).unwrap();
+            c.closed(agent.conn);
+        }
+        c.turn();
+        c.offers(&fw);
+    }
+}
+
+#[test]
 fn an_id_reused_while_its_agent_was_away_runs_once() {
     let mut c = Cluster::new();
     let fw = c.framework_with("old", |info| {

@@ -1,0 +1,137 @@
+//! Rejects a copy of an agent's work directory, such as a cloned disk, that claims the agent's id.
+//!
+//! A rebooted machine looks the same at first, because its old connection may still be open. So the
+//! newcomer waits while the old session is pinged. A response proves that both are alive.
+
+use std::time::Duration;
+
+use allotment_types::{AgentId, Timestamp};
+
+use super::super::Core;
+use super::super::io::ConnId;
+use super::super::offers::accept::truncated;
+use super::agent::{Agent, AgentState};
+use super::registration::Registration;
+
+/// How long views name a rejected copy. It exits, so the master cannot tell when it is repaired.
+const REPORTED_FOR: Duration = Duration::from_secs(24 * 3600);
+/// How many copies of one agent are examined at a time.
+const CLAIMANTS_MAX: usize = 64;
+
+/// The machine that is registered as an agent, and others that claim to be it. Soft state.
+#[derive(Debug, Default)]
+pub(super) struct MachineIdentity {
+    boot_id: Option<String>,
+    /// The last ping of the current session that was answered.
+    answered_ping: u64,
+    /// The process of each waiting newcomer, and the first ping that was sent after it arrived.
+    claimants: Vec<(Option<u64>, u64)>,
+    /// The latest rejection, with the host name that it concerned.
+    rejection: Option<Box<(Timestamp, String, String)>>,
+}
+
+impl MachineIdentity {
+    pub(super) fn on_admitted(&mut self, boot_id: String, new_hostname: Option<&str>) {
+        let rejection = self.rejection.take();
+        *self = Self {
+            boot_id: Some(boot_id),
+            rejection: rejection.filter(|it| Some(it.1.as_str()) != new_hostname),
+            ..Self::default()
+        };
+    }
+}
+
+/// Why a registration is not accepted.
+pub(super) enum Objection {
+    /// The agent should try again.
+    Undecided,
+    /// It may be a copy, or the renamed original.
+    Suspected(String),
+    /// It is a copy, and must stop.
+    Proven(String),
+}
+
+impl Agent {
+    pub(in super::super) fn rejected_copy(&self, now: Timestamp) -> Option<String> {
+        let (at, _, message) = self.machine.rejection.as_deref()?;
+        (now < *at + REPORTED_FOR).then(|| message.clone())
+    }
+
+    pub(super) fn report_copy(&mut self, now: Timestamp, hostname: &str, message: &str) {
+        self.machine.rejection = Some(Box::new((now, hostname.to_owned(), message.to_owned())));
+    }
+
+    /// Whether a registration comes from another boot or address than the admitted one.
+    pub(super) fn is_elsewhere(&self, new: &Registration, boot_id: &str) -> bool {
+        self.machine.boot_id.as_deref() != Some(boot_id) || *self.url != *new.url
+    }
+}
+
+impl Core {
+    pub(in super::super) fn on_pong(&mut self, id: &AgentId, sequence: u64) {
+        if let Some(agent) = self.agents.get_mut(id) {
+            agent.machine.answered_ping = sequence;
+        }
+    }
+
+    pub(super) fn check_for_copy(
+        &mut self,
+        id: &AgentId,
+        new: &Registration,
+        boot_id: &str,
+    ) -> Option<Objection> {
+        let agent = self
+            .agents
+            .get(id)
+            .filter(|it| it.is_elsewhere(new, boot_id))?;
+        let (known, name) = (agent.hostname.clone(), truncated(&new.info.hostname));
+        let objection = if let Some(session) = agent.session().filter(|_| !agent.silent) {
+            if !self.has_outlived(id, session, new.attempt.map(|it| it.process))? {
+                return Some(Objection::Undecided);
+            }
+            Objection::Proven(format!(
+                "{name} at {} was rejected, because its work directory is a copy of that of the running \
+                 agent {known} ({id}); give the copy an empty work directory and join it again",
+                truncated(&new.url)
+            ))
+        } else {
+            // The original may only be cut off, or be about to register with a new leader.
+            let has_state = agent.total.volumes().next().is_some()
+                || !matches!(agent.state, AgentState::Unreachable { .. });
+            let is_same_host = *known == *new.info.hostname
+                || agent.machine.boot_id.as_deref() == Some(boot_id)
+                || new.url.contains("://127.");
+            if is_same_host || !has_state {
+                return None;
+            }
+            Objection::Suspected(format!(
+                "{name} was rejected, because it has the work directory of agent {known} ({id}); if it \
+                 is a copy, give it an empty work directory, and if it replaces {known}, run `allot node remove {id}`"
+            ))
+        };
+        if let Objection::Proven(message) | Objection::Suspected(message) = &objection {
+            self.agents
+                .get_mut(id)?
+                .report_copy(self.out.now, &new.info.hostname, message);
+        }
+        Some(objection)
+    }
+
+    /// Whether the session has answered a ping that was sent after `process` first registered.
+    fn has_outlived(
+        &mut self,
+        id: &AgentId,
+        session: ConnId,
+        process: Option<u64>,
+    ) -> Option<bool> {
+        let next_ping = self.agent_conns.get(&session)?.as_ref()?.ping_sequence + 1;
+        let machine = &mut self.agents.get_mut(id)?.machine;
+        if let Some((_, ping)) = machine.claimants.iter().find(|it| it.0 == process) {
+            return Some(machine.answered_ping >= *ping);
+        }
+        machine.claimants.insert(0, (process, next_ping));
+        machine.claimants.truncate(CLAIMANTS_MAX);
+        self.ping(session);
+        Some(false)
+    }
+}
