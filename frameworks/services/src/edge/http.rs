@@ -10,14 +10,14 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, State};
 use axum::response::IntoResponse;
-use axum::routing::{any, delete, get};
+use axum::routing::{any, delete, get, post};
 use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode, Uri, header};
 use serde_json::{Value, json};
 
 use super::rights::{self, Checked};
 use super::stream::Listener;
-use super::{Services, about, metrics};
+use super::{Services, about, metrics, volumes};
 use crate::core::answer::Answer;
 use crate::core::id::AppId;
 use crate::core::json::BODY_LEN_MAX;
@@ -56,6 +56,12 @@ pub(super) fn routes(routes: Routes<Services>) -> Routes<Services> {
             "/v2/leader",
             Access::Cluster(Right::Operate),
             delete(abdicate),
+        )
+        .route("/v1/volumes", Access::PerObject, get(volumes::list))
+        .route(
+            "/v1/volumes",
+            Access::Cluster(Right::Administer),
+            post(volumes::change),
         )
         .fallback(Access::PerObject, any(marathon))
 }

@@ -2,7 +2,7 @@
 //!
 //! - `http`: the routes. `about`: those that every process answers itself.
 //! - `rights`: who may do what to which apps. `stream`: the event stream.
-//! - `probe`, `tls`, `registries`, `secrets`, `metrics`, `traces`: what their names say.
+//! - `probe`, `tls`, `registries`, `secrets`, `metrics`, `traces`, `volumes`: what their names say.
 
 mod about;
 mod http;
@@ -14,6 +14,7 @@ mod secrets;
 mod stream;
 mod tls;
 mod traces;
+mod volumes;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -224,6 +224,13 @@ impl Core {
                             .to_owned(),
                     );
                 }
+                let mut single = self.plan.agents.values().filter(|it| it.is_single_user());
+                if let Some(agent) = single.find(|it| !place::accepts_user(app, &Place::of(it))) {
+                    lines.push(format!(
+                        "{} runs without root as another user, and refuses its tasks",
+                        agent.hostname
+                    ));
+                }
                 if let Some(advice) = self.pool_advice(app) {
                     if !lines.iter().any(|line| line == advice) {
                         lines.push(advice.to_owned());
@@ -423,11 +430,11 @@ impl Core {
             let (cause, advice) = match reason.kind.as_str() {
                 "no-agent" if has_data => (
                     "the agent with its persistent volumes is unavailable or excluded by its constraints",
-                    "bring that agent back, or relax the constraints",
+                    "bring that agent back or relax the constraints; `allot volume move` moves the data, and `allot volume rm` abandons it",
                 ),
                 "occupied" | "too-large" if has_data => (
                     "the agent with its persistent volumes has no room for it",
-                    "stop other apps on that agent, or request less",
+                    "stop other apps on that agent, request less, or run `allot volume move`",
                 ),
                 _ => (reason.cause.as_str(), reason.advice.as_str()),
             };
@@ -563,7 +570,7 @@ impl Core {
         let homes = waiting.filter_map(|i| {
             let agent = &i.home.as_ref()?.agent;
             Some(format!(
-                "{} has its persistent volumes on {agent} and can start only there",
+                "{} has its persistent volumes on {agent} and can start only there; see `allot volume list`",
                 i.id
             ))
         });

@@ -385,10 +385,6 @@ impl Core {
         ) && goal == Goal::Run
             && !task.is_dying();
         instance.incarnation = instance.incarnation.saturating_add(1);
-        if matches!(update.state, S::TaskGone | S::TaskGoneByOperator) {
-            // With its agent.
-            instance.home = None;
-        }
         self.may_have_left = true;
         if goal == Goal::Stop {
             self.remove_instance(app, id);

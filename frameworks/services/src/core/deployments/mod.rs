@@ -4,7 +4,8 @@
 //! - `supersede`: the unfinished work that a new deployment inherits. `rehearsal`: dry runs.
 //! - [`instance`], [`backoff`], `converge`: desired against running instances.
 //! - [`traffic`]: readiness and withdrawal. `rollback`: automatic rollback.
-//! - [`resident`]: instances with data. `tags`: image digests. `events`: what the master reports.
+//! - [`resident`]: instances with data; `volume_claims`: an operator moves or abandons it.
+//! - `tags`: image digests. `events`: what the master reports.
 
 pub mod backoff;
 pub(super) mod change;
@@ -20,3 +21,4 @@ pub mod rolling;
 pub(super) mod supersede;
 pub(super) mod tags;
 pub mod traffic;
+mod volume_claims;

@@ -156,7 +156,8 @@ impl Core {
         };
         let (mut is_here, mut is_missing) = (false, false);
         for (room, verdict) in rooms.iter().zip(&mut *verdicts) {
-            if self.volumes_in(room, spec, id).is_some() {
+            // A volume with the same id on another agent is a copy, and may be stale.
+            if room.offer.agent == home.agent && self.volumes_in(room, spec, id).is_some() {
                 is_here = true;
                 continue;
             }
@@ -293,7 +294,7 @@ impl Core {
     }
 
     /// Nobody wants the data any more that this instance has there.
-    fn leave(&mut self, id: &InstanceId, home: Home) {
+    pub(super) fn leave(&mut self, id: &InstanceId, home: Home) {
         if let Some(role) = &home.role {
             self.roles.take_on(role.clone());
         }

@@ -7,6 +7,7 @@ use allotment_framework_sdk::Extras;
 use allotment_framework_sdk::api::health_check::{HttpCheckInfo, TcpCheckInfo, Type};
 use allotment_framework_sdk::api::{self, Command, Offer, Operation};
 use allotment_proto::pools::{EPHEMERAL, RELAY};
+use allotment_proto::single_user;
 use allotment_types::{Fixed, Name, Random, Ranges, Resources, TaskId};
 use prost::Message;
 
@@ -166,7 +167,16 @@ pub fn suits(app: &App, place: &Place, peers: &Peers<'_>) -> bool {
     let mut constraints = app.constraints.iter();
     constraints.all(|c| c.judge(place, peers).is_ok())
         && !is_cut_off(app, place)
+        && accepts_user(app, place)
         && (place.get(EPHEMERAL).is_none() || !avoids_ephemeral(app))
+}
+
+/// Leaves it to the agent where the host user depends on the framework's settings.
+pub(in crate::core) fn accepts_user(app: &App, place: &Place) -> bool {
+    place.get(single_user::ATTRIBUTE).is_none_or(|only| {
+        let mut users = app.host_user.iter().chain(&app.user).peekable();
+        users.peek().is_none() || users.any(|user| single_user::accepts(only, user))
+    })
 }
 
 /// Whether the app has volumes that an ephemeral agent would delete, and no constraint accepts that.

@@ -207,7 +207,8 @@ impl Core {
                 })
         };
         let is_unsuited = |agent: &Offer| {
-            has(agent, pools::EPHEMERAL) && (app.is_resident() || has(agent, pools::RELAY))
+            agent.is_single_user()
+                || has(agent, pools::EPHEMERAL) && (app.is_resident() || has(agent, pools::RELAY))
         };
         if app.constraints.is_empty()
             && self.region.is_none()

@@ -219,3 +219,23 @@ fn an_instance_that_waits_for_its_agent_holds_up_no_other() {
         );
     }
 }
+
+#[test]
+fn an_instance_whose_task_is_gone_waits_for_its_data() {
+    for state in [TaskState::TaskGone, TaskState::TaskGoneByOperator] {
+        let mut w = world();
+        w.post(&DB.replace("\"instances\":2", "\"instances\":1"));
+        w.settle();
+        let before = used(&w);
+        let home = before.values().next().unwrap().parse().unwrap();
+        w.agents.get_mut(&home).unwrap().drained = true;
+        let task = w.running()[0].clone();
+        w.update(&task, state, "");
+        w.restart();
+        w.live(30);
+        assert_eq!((w.tasks.len(), kept(&w)), (0, 1));
+        w.agents.get_mut(&home).unwrap().drained = false;
+        w.live(5);
+        assert_eq!(used(&w), before);
+    }
+}

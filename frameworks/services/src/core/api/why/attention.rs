@@ -258,7 +258,7 @@ impl Core {
                     "waiting for agent {}, which has its persistent volumes",
                     home.agent
                 ),
-                "bring that agent back, or free resources on it",
+                "bring that agent back or free resources on it; `allot volume move` moves the data, and `allot volume rm` abandons it",
             )
         });
         Some(waiting(since, brief))

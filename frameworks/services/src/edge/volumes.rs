@@ -1,0 +1,29 @@
+//! `/v1/volumes`, for `allot volume`.
+
+use allotment_framework_sdk::runtime::volumes::{VolumeClaims, VolumeRequest};
+use allotment_framework_sdk::runtime::{Failure, Leader};
+use allotment_framework_sdk::security::{Caller, Door};
+use axum::{Extension, Json};
+
+use super::Services;
+use crate::core::Core;
+
+pub(super) async fn list(
+    leader: Leader<Services>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Json<VolumeClaims>, Failure> {
+    let all = leader.handle.inspect(Core::volume_claims).await?;
+    Ok(Json(all.visible_to(&caller)))
+}
+
+pub(super) async fn change(
+    leader: Leader<Services>,
+    Extension(door): Extension<Door>,
+    Json(request): Json<VolumeRequest>,
+) -> Result<(), Failure> {
+    door.about(format!("volumes of {}", request.instance));
+    let changed = leader
+        .handle
+        .update(move |core| core.change_volumes(&request));
+    Ok(changed.await??)
+}
