@@ -119,6 +119,7 @@ impl Core {
             .agent_of(state)
             .filter(|it| self.nodes.facts(it).is_some())
             .ok_or_else(missing)?;
+        self.check_volume_agents(&state.pod, &agent)?;
         self.queue_on(uid, agent.clone());
         let has_tokens = self.request_tokens(uid)?;
         let is_current = self.is_current();

@@ -16,7 +16,9 @@ use crate::spec::{Key, annotation, text};
 
 /// How long the master may take to list a volume that was just created.
 const CREATION: Duration = Duration::from_secs(10);
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// On a claim whose volume was moved. The value is the volume's reclaim policy.
+pub(super) const MOVED: &str = "allot/moved-volume";
 
 #[derive(Debug, Default)]
 pub(super) struct Claims {
@@ -112,12 +114,16 @@ impl Core {
         else {
             return;
         };
-        let class = text(&spec.storage_class_name);
+        let (class, disk) = (text(&spec.storage_class_name), volumes::disk_for(claim));
+        // A move deletes the PersistentVolume, because its node cannot change.
+        let is_moved = annotation(&claim.metadata, MOVED).is_some()
+            && claim.metadata.deletion_timestamp.is_none()
+            && text(&spec.volume_name) == disk.id;
         let Some(policy) = self
             .claims
             .classes
             .get(class)
-            .filter(|_| text(&spec.volume_name).is_empty())
+            .filter(|_| text(&spec.volume_name).is_empty() || is_moved)
         else {
             return;
         };
@@ -137,7 +143,10 @@ impl Core {
                 &format!("{field} is not supported; remove it"),
             );
         }
-        let disk = volumes::disk_for(claim);
+        let policy = match annotation(&claim.metadata, MOVED) {
+            Some("Retain") if is_moved => "Retain",
+            _ => policy,
+        };
         let agent =
             annotation(&claim.metadata, SELECTED_NODE).and_then(|node| self.nodes.agent(node));
         let Some(agent) = agent.filter(|_| !self.objects.volumes.contains_key(&disk.id)) else {

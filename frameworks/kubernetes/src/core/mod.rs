@@ -26,6 +26,7 @@ mod report;
 mod services;
 #[cfg(test)]
 mod tests;
+mod volume_claims;
 mod why;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -47,6 +47,17 @@ impl Core {
                 self.mark(Work::Claim(key));
             }
             Change::Volume(volume) => {
+                // The volume of a moved claim is created again.
+                let deleted = self
+                    .objects
+                    .volumes
+                    .get(&key.1)
+                    .filter(|_| volume.is_none());
+                self.due.extend(
+                    deleted
+                        .and_then(super::volume_claims::claim_key)
+                        .map(Work::Claim),
+                );
                 let claim = volume
                     .as_ref()
                     .and_then(|it| it.spec.as_ref()?.claim_ref.clone());

@@ -2,7 +2,7 @@
 //!
 //! - `api`: writes to the API server. `watch`: its objects.
 //! - `listener`: the TLS port for the control plane, which serves `extender`, `logs` and `exec`.
-//! - `login`: tokens for Allotment's users.
+//! - `login`: tokens for Allotment's users. `volumes`: claims, for `allot volume`.
 
 mod api;
 mod exec;
@@ -10,6 +10,7 @@ mod extender;
 mod listener;
 mod login;
 mod logs;
+mod volumes;
 mod watch;
 
 use std::collections::BTreeSet;
@@ -23,8 +24,10 @@ use allotment_framework_sdk::runtime::{
     self, Access, Context, Input, InputOf, Launch, Metric, Replicated, Routes, Running, Service,
     StartError, Term,
 };
+use allotment_framework_sdk::security::Right;
 use allotment_framework_sdk::{AgentId, Capability, Cluster, Event, Sandboxes, Scheduler};
 use anyhow::Context as _;
+use axum::routing::{get, post};
 use futures_util::future::BoxFuture;
 
 pub use self::login::Login;
@@ -129,11 +132,14 @@ impl Service for Kubernetes {
     const WHY: Access = Access::PerObject;
 
     fn routes(routes: Routes<Self>) -> Routes<Self> {
-        routes.route(
-            "/v1/login",
-            Access::PerObject,
-            axum::routing::post(login::issue),
-        )
+        routes
+            .route("/v1/login", Access::PerObject, post(login::issue))
+            .route("/v1/volumes", Access::PerObject, get(volumes::list))
+            .route(
+                "/v1/volumes",
+                Access::Cluster(Right::Administer),
+                post(volumes::change),
+            )
     }
 
     async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<(Settings, Cluster, ())> {

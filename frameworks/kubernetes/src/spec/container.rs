@@ -31,7 +31,6 @@ pub(super) fn command(
     (stage, container): (Stage, &Container),
     variables: &Variables,
 ) -> Result<Command, String> {
-    let spec = spec_of(placed.pod);
     let words = list(&container.command).iter().chain(list(&container.args));
     let mut words = words.map(|word| expand(word, variables));
     let mut parameters = Parameters::default();
@@ -56,10 +55,7 @@ pub(super) fn command(
             parameters: parameters.0,
             ..Default::default()
         }),
-        linux_info: (spec.share_process_namespace == Some(true)).then(|| mesos::LinuxInfo {
-            share_pid_namespace: Some(true),
-            ..Default::default()
-        }),
+        linux_info: linux_info(placed.pod, container),
         tty_info: (container.tty == Some(true)).then(mesos::TtyInfo::default),
         stderr_to_stdout: Some(true),
         lifecycle: Some(Box::new(lifecycle(
@@ -74,6 +70,22 @@ pub(super) fn command(
         command: Box::new(Command::OfImage { arguments }),
         container: Box::new(info),
     })
+}
+
+/// `privileged` alone grants whatever the agent allows, which may be nothing. Naming the two most
+/// used capabilities makes such an agent reject the container.
+fn linux_info(pod: &Pod, container: &Container) -> Option<mesos::LinuxInfo> {
+    use mesos::capability_info::Capability::{NetAdmin, SysAdmin};
+    let security = container.security_context.as_ref();
+    let is_privileged = security.is_some_and(|it| it.privileged == Some(true));
+    let info = mesos::LinuxInfo {
+        share_pid_namespace: spec_of(pod).share_process_namespace.filter(|it| *it),
+        effective_capabilities: is_privileged.then(|| mesos::CapabilityInfo {
+            capabilities: vec![NetAdmin.into(), SysAdmin.into()],
+        }),
+        ..Default::default()
+    };
+    (info != mesos::LinuxInfo::default()).then_some(info)
 }
 
 fn add_security(pod: &Pod, container: &Container, parameters: &mut Parameters) {
@@ -91,7 +103,9 @@ fn add_security(pod: &Pod, container: &Container, parameters: &mut Parameters) {
     parameters.add("user", user);
     parameters.add("group-add", list(&shared.supplemental_groups));
     parameters.add("read-only", own.read_only_root_filesystem.filter(|it| *it));
-    if let Some(capabilities) = &own.capabilities {
+    if let Some(capabilities) = &own.capabilities
+        && own.privileged != Some(true)
+    {
         parameters.add("cap-drop", list(&capabilities.drop));
         parameters.add("cap-add", list(&capabilities.add));
     }

@@ -9,6 +9,7 @@ use allotment_framework_sdk::proto::allot::shared_volume;
 use allotment_framework_sdk::proto::mesos::{
     ContainerInfo, NetworkInfo, container_info, network_info,
 };
+use allotment_framework_sdk::proto::volumes::WRITER_LABEL;
 use allotment_framework_sdk::{
     Executor, ExecutorId, Extras, IdError, Operation, Resources, Task, TaskId, carve,
 };
@@ -126,6 +127,10 @@ pub(crate) fn build(placed: &Placed<'_>, policy: &TaskPolicy) -> Result<Group, S
             ..policy.clone()
         };
         policy.write(&mut task.labels);
+        if volumes::has_claims(pod) {
+            let writer = format!("pod {}/{}", placed.namespace(), text(&pod.metadata.name));
+            task.labels.insert(WRITER_LABEL.to_owned(), writer);
+        }
         tasks.push((task, resources::limits(given)));
     }
     let fs_group = spec.security_context.as_ref().and_then(|it| it.fs_group);

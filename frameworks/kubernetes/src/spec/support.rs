@@ -235,6 +235,11 @@ fn check_container(container: &Container, at: &str, found: &mut Findings) {
         return;
     };
     let at = format!("{at}.securityContext");
+    if security.privileged == Some(true) {
+        found.warnings.push(format!(
+            "{at}.privileged needs an agent that allows NET_ADMIN and SYS_ADMIN, and grants no host devices"
+        ));
+    }
     let is_local = is_local(security.seccomp_profile.as_ref());
     found.reject(
         is_local,

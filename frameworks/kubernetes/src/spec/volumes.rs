@@ -205,6 +205,14 @@ pub(crate) fn disk_for(claim: &PersistentVolumeClaim) -> Disk {
     }
 }
 
+pub(crate) fn size_of(volume: &PersistentVolume) -> Fixed {
+    let capacity = volume
+        .spec
+        .as_ref()
+        .and_then(|it| it.capacity.as_ref()?.get("storage"));
+    mebibytes(capacity.map_or(MIB, number))
+}
+
 pub(crate) fn is_ours(volume: &PersistentVolume) -> bool {
     annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER)
 }
@@ -237,8 +245,7 @@ fn claimed_storage(objects: &Objects, key: &Key) -> Result<Storage, String> {
         bound.ok_or_else(|| format!("PersistentVolumeClaim \"{name}\" is not bound"))?;
     let id = text(&volume.metadata.name).to_owned();
     if is_ours(volume) {
-        let capacity = spec.capacity.as_ref().and_then(|it| it.get("storage"));
-        let size = mebibytes(capacity.map_or(MIB, number));
+        let size = size_of(volume);
         return Ok(Storage::Disk(Disk { id, size }));
     }
     let host = spec.host_path.as_ref().map(|it| &it.path);
