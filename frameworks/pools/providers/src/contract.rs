@@ -6,11 +6,34 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 /// The value of [`Request::version`].
 pub const VERSION: u32 = 1;
+/// The option with the shortest time between two calls of `list`.
+pub const POLL_INTERVAL: &str = "poll-interval";
+
+/// The value of the option [`POLL_INTERVAL`], or zero.
+///
+/// # Errors
+/// It is not a time from 1 second to 1 hour.
+pub fn poll_interval(options: &BTreeMap<String, String>) -> anyhow::Result<Duration> {
+    let Some(text) = options.get(POLL_INTERVAL) else {
+        return Ok(Duration::ZERO);
+    };
+    let seconds = match text.strip_suffix('m') {
+        Some(minutes) => minutes.parse().map(|n: u64| n.saturating_mul(60)),
+        None => text.strip_suffix('s').unwrap_or(text).parse(),
+    };
+    match seconds {
+        Ok(seconds @ 1..=3600) => Ok(Duration::from_secs(seconds)),
+        _ => anyhow::bail!(
+            "invalid value {text:?} for option {POLL_INTERVAL}; use 1s to 60m, such as 120s"
+        ),
+    }
+}
 
 /// What a provider is asked to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,6 +10,7 @@
 mod client;
 pub mod contract;
 mod ec2;
+mod failed_nodes;
 mod htcondor;
 mod local;
 mod openstack;

@@ -26,6 +26,13 @@ pub(crate) trait Site {
     /// The pool's jobs. Those with the names of other pools are ignored.
     fn jobs(&self) -> anyhow::Result<Vec<Job>>;
     fn cancel(&self, id: &str) -> anyhow::Result<()>;
+    /// Jobs that include the one with this id or name, if it exists.
+    fn jobs_to_stop(&self, _id: &str, _record: Option<&Record>) -> anyhow::Result<Vec<Job>> {
+        self.jobs()
+    }
+    fn cancel_job(&self, job: &Job) -> anyhow::Result<()> {
+        self.cancel(&job.id)
+    }
     /// The last lines of an agent that has ended.
     fn log(&self, machine: &Listed, record: Option<&Record>) -> Option<String>;
     /// Deletes a machine's files outside its record.
@@ -129,13 +136,13 @@ impl<S: Site> Provider for Tracked<S> {
         let has_id = |record: &Record| record.get(ID).is_ok_and(|own| own.as_deref() == Some(id));
         let mut record = self.records.settled(|r| r.name == id || has_id(r))?;
         // Sites reuse ids, so only a job with one of the pool's names is cancelled.
-        let mut jobs = self.jobs()?;
-        jobs.retain(|job| job.id == id || job.name == id);
+        let mut jobs = self.site.jobs_to_stop(id, record.as_ref())?;
+        jobs.retain(|job| is_owned(&job.name, &self.owner) && (job.id == id || job.name == id));
         if let (None, Some(job)) = (&record, jobs.first()) {
             record = self.records.settled(|record| record.name == job.name)?;
         }
         for job in jobs.iter().filter(|job| job.phase != Phase::Over) {
-            self.site.cancel(&job.id)?;
+            self.site.cancel_job(job)?;
         }
         let Some(record) = record else {
             return Ok(());
@@ -194,7 +201,7 @@ fn merge(mut jobs: Vec<Job>, records: &[Recorded<'_>]) -> Vec<Listed> {
     machines
 }
 
-fn is_owned(name: &str, owner: &str) -> bool {
+pub(crate) fn is_owned(name: &str, owner: &str) -> bool {
     let number = name.strip_prefix(owner).and_then(|n| n.strip_prefix('-'));
     number.is_some_and(|number| number.parse::<u64>().is_ok())
 }

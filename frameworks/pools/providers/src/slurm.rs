@@ -1,17 +1,19 @@
 //! Agents as Slurm jobs, through `sbatch`, `squeue` and `scancel`.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 
-use crate::contract::{Listed, Machine, Request};
+use crate::contract::{Listed, Machine, POLL_INTERVAL, Request, poll_interval};
+use crate::failed_nodes::FailedNodes;
 use crate::options::Options;
 use crate::records::{self, LOG, Record, unless_missing};
-use crate::site::{Job, Phase, Site};
+use crate::site::{Job, Phase, Site, is_owned};
 use crate::{client, script};
 
-const OPTIONS: [&str; 11] = [
+const OPTIONS: [&str; 12] = [
     "partition",
     "account",
     "qos",
@@ -23,6 +25,7 @@ const OPTIONS: [&str; 11] = [
     "work-dir",
     "log-dir",
     "setup",
+    POLL_INTERVAL,
 ];
 /// The options that are flags of `sbatch`.
 const PASSED_ON: [&str; 5] = ["partition", "account", "qos", "constraint", "reservation"];
@@ -45,6 +48,8 @@ const RESERVED: [&str; 12] = [
 const CONNECTION: [&str; 3] = ["SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_JWT"];
 /// The key of the log's path in a record, if the log is elsewhere.
 const LOG_PATH: &str = "log-path";
+/// The file in the pool's directory with the last output of `squeue`.
+const LAST_LISTING: &str = "squeue";
 
 #[derive(Debug)]
 pub(crate) struct Slurm<'a> {
@@ -96,12 +101,35 @@ impl<'a> Slurm<'a> {
         arguments
     }
 
+    /// The flag that avoids as many of the failed nodes as still lets the job run.
+    fn exclusion(&self, machine: &Machine) -> anyhow::Result<Option<String>> {
+        let own = self
+            .flags
+            .iter()
+            .rev()
+            .find_map(|it| it.strip_prefix("--exclude="));
+        let mut failed = FailedNodes::of(self.request).recent()?;
+        while !failed.is_empty() {
+            let nodes: Vec<&str> = failed.iter().map(String::as_str).chain(own).collect();
+            let flag = format!("--exclude={}", nodes.join(","));
+            let mut sbatch = command("sbatch");
+            sbatch.args(self.arguments(machine, Path::new("/dev/null")));
+            if client::run(sbatch.args([&flag, "--test-only"]), "#!/bin/sh\n").is_ok() {
+                return Ok(Some(flag));
+            }
+            failed.truncate(failed.len() / 2);
+        }
+        Ok(None)
+    }
+
     fn script(&self, machine: &Machine) -> anyhow::Result<String> {
         let own = self.request.allot.to_string_lossy();
         let allot = script::quote(self.options.path("allot")?.unwrap_or(&own));
-        // Slurm signals every process of a job. The shell stays, to clean up after the agent.
+        // The shell stays, to clean up after the agent. With `proctrack/cgroup` only the shell gets
+        // Slurm's signal, which interrupts `wait`.
         Ok(format!(
-            "#!/bin/sh\n{}trap : TERM INT\n(\n{})\nstatus=$?\n\
+            "#!/bin/sh\n{}trap 'kill $! 2> /dev/null' TERM INT\n(\n{}) &\n\
+             while wait $!; status=$?; kill -0 $! 2> /dev/null; do :; done\n\
              chmod -R u+rwX \"$dir\"; rm -rf \"$dir\"\nexit $status\n",
             script::scratch(self.options, "\"${TMPDIR:-/tmp}\"", machine)?,
             script::agent(self.options, &allot, machine)?
@@ -111,6 +139,7 @@ impl<'a> Slurm<'a> {
 
 impl Site for Slurm<'_> {
     fn check(&self, machine: &Machine) -> anyhow::Result<()> {
+        poll_interval(&self.request.options)?;
         ensure!(
             machine.gpus > 0 || self.options.get("gpu-type").is_none(),
             "option gpu-type needs GPUs; add gpus:N to the pool's resources"
@@ -132,6 +161,7 @@ impl Site for Slurm<'_> {
         }
         let mut sbatch = command("sbatch");
         sbatch.args(self.arguments(machine, &log_path(record)?));
+        sbatch.args(self.exclusion(machine)?);
         let printed = client::run(sbatch.arg("--parsable"), &self.script(machine)?)?;
         // A site's wrapper may print other lines first. The id may be followed by `;CLUSTER`.
         let mut ids = printed.lines().filter_map(|line| line.split(';').next());
@@ -144,8 +174,42 @@ impl Site for Slurm<'_> {
         let mut squeue = command("squeue");
         squeue.arg(format!("--user={}", nix::unistd::getuid()));
         squeue.args(["--all", "--noheader", "--states=all"]);
-        let printed = client::run(squeue.arg("--format=%i|%T|%j|%r"), "")?;
-        Ok(printed.lines().filter_map(job).collect())
+        let printed = client::run(squeue.arg("--format=%i|%T|%N|%j|%r"), "")?;
+        let mut draft = tempfile::NamedTempFile::new_in(&self.request.directory)?;
+        draft.write_all(printed.as_bytes())?;
+        draft.persist(self.request.directory.join(LAST_LISTING))?;
+        let mut jobs = Vec::new();
+        for (job, failed_node) in printed.lines().filter_map(job) {
+            if let Some(node) = failed_node.filter(|_| is_owned(&job.name, &self.request.owner)) {
+                FailedNodes::of(self.request).add(&job.name, node)?;
+            }
+            jobs.push(job);
+        }
+        Ok(jobs)
+    }
+
+    /// Sites limit how often `squeue` may run, so this uses the last listing.
+    fn jobs_to_stop(&self, id: &str, record: Option<&Record>) -> anyhow::Result<Vec<Job>> {
+        let listing = unless_missing(std::fs::read_to_string(
+            self.request.directory.join(LAST_LISTING),
+        ))?;
+        let listed = listing.iter().flat_map(|it| it.lines()).filter_map(job);
+        match (listed.map(|(job, _)| job).find(|job| job.id == id), record) {
+            (Some(job), _) => Ok(vec![job]),
+            (None, Some(record)) if record.name != id => Ok(vec![Job {
+                id: id.to_owned(),
+                name: record.name.clone(),
+                phase: Phase::Queued,
+                reason: None,
+            }]),
+            (None, _) => self.jobs(),
+        }
+    }
+
+    fn cancel_job(&self, job: &Job) -> anyhow::Result<()> {
+        // The id may have been reused since the last listing.
+        let name = format!("--name={}", job.name);
+        client::run(command("scancel").args(["--quiet", &name, &job.id]), "").map(drop)
     }
 
     fn cancel(&self, id: &str) -> anyhow::Result<()> {
@@ -197,10 +261,18 @@ fn command(program: &str) -> Command {
     command
 }
 
-/// One line of `squeue`. The user's other jobs may have names that break a line.
-fn job(line: &str) -> Option<Job> {
-    let mut fields = line.trim().splitn(4, '|');
-    let (id, state, name) = (fields.next()?, fields.next()?, fields.next()?);
+/// One line of `squeue`, and the node on which the job failed. The user's other jobs may have names
+/// that break a line.
+fn job(line: &str) -> Option<(Job, Option<&str>)> {
+    let mut fields = line.trim().splitn(5, '|');
+    let (id, state, node, name) = (
+        fields.next()?,
+        fields.next()?,
+        fields.next()?,
+        fields.next()?,
+    );
+    let has_failed = ["BOOT_FAIL", "FAILED", "NODE_FAIL"].contains(&state) && !node.is_empty();
+    let failed_node = has_failed.then_some(node);
     let cause = fields.next().filter(|cause| *cause != "None");
     let (phase, reason) = match state {
         "PENDING" | "CONFIGURING" | "REQUEUED" | "REQUEUE_FED" | "REQUEUE_HOLD"
@@ -208,17 +280,26 @@ fn job(line: &str) -> Option<Job> {
         "BOOT_FAIL" | "CANCELLED" | "COMPLETED" | "DEADLINE" | "FAILED" | "NODE_FAIL"
         | "OUT_OF_MEMORY" | "PREEMPTED" | "REVOKED" | "TIMEOUT" => {
             let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
-            (Phase::Over, Some(format!("job {id} is {state}{cause}")))
+            let place = failed_node.map(|node| format!(" on node {node}, which new jobs avoid"));
+            let place = place.unwrap_or_default();
+            (
+                Phase::Over,
+                Some(format!("job {id} is {state}{cause}{place}")),
+            )
         }
         "RUNNING" => (Phase::Running, None),
         _ => (Phase::Running, Some(state.to_owned())),
     };
-    Some(Job {
-        id: id.to_owned(),
-        name: name.to_owned(),
-        phase,
-        reason,
-    })
+    let (id, name) = (id.to_owned(), name.to_owned());
+    Some((
+        Job {
+            id,
+            name,
+            phase,
+            reason,
+        },
+        failed_node,
+    ))
 }
 
 #[cfg(test)]
@@ -258,7 +339,10 @@ mod tests {
 
     #[test]
     fn a_job_in_an_unknown_state_counts_as_running() {
-        assert_eq!(job("7|NEW_STATE|p-1|None").unwrap().phase, Phase::Running);
+        assert_eq!(
+            job("7|NEW_STATE|n1|p-1|None").unwrap().0.phase,
+            Phase::Running
+        );
         assert_eq!(job("the rest of a name"), None);
     }
 }

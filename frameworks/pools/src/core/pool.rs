@@ -84,6 +84,8 @@ pub(super) struct Listing {
     pub(super) began: Option<Timestamp>,
     /// When the last one ended. Zero asks for another at once.
     pub(super) ended: Timestamp,
+    /// The earliest time for the next one that the option `poll-interval` allows.
+    pub(super) allowed_at: Timestamp,
     pub(super) backoff: Backoff,
     /// The last one succeeded and was empty.
     pub(super) is_empty: bool,

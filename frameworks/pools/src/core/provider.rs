@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_framework_sdk::Timestamp;
-use allotment_providers::contract::{Listed, State};
+use allotment_providers::contract::{Listed, State, poll_interval};
 
 use super::machine::Phase;
 use super::pool::{Backoff, Pool, Removal};
@@ -34,16 +34,27 @@ impl Pool {
         }
     }
 
-    /// Shared schedulers dislike frequent queries, so the interval is short only during changes.
+    /// Shared schedulers dislike frequent queries, so the interval is short only during changes. It
+    /// grows to a minute while requests wait at the site.
     fn listing_interval(&self) -> Duration {
-        let is_changing = self.record.removal.is_some()
-            || self.count(|it| it.phase() == Phase::Stopping || it.connected_agent().is_none()) > 0;
-        Duration::from_secs(match (is_changing, self.machines.is_empty()) {
-            (true, _) if self.spec().provider == "local" => 1,
-            (true, _) => 5,
-            (false, false) => 30,
-            (false, true) => 300,
+        let changing = (self.machines.values())
+            .filter(|it| it.phase() == Phase::Stopping || it.connected_agent().is_none());
+        let waits = changing.map(|it| match it.phase() {
+            Phase::Queued => it.age(self.listing.ended).as_secs(),
+            _ => 0,
+        });
+        let waited = waits.chain(self.record.removal.map(|_| 0)).min();
+        Duration::from_secs(match (waited, self.machines.is_empty()) {
+            (Some(_), _) if self.spec().provider == "local" => 1,
+            (Some(waited), _) => (waited / 10).clamp(5, 60),
+            (None, false) => 30,
+            (None, true) => 300,
         })
+    }
+
+    /// The provider has checked the option.
+    fn poll_interval(&self) -> Duration {
+        poll_interval(&self.spec().options).unwrap_or_default()
     }
 
     /// Starts the calls of `stop` and `list` that are due.
@@ -73,7 +84,7 @@ impl Pool {
             effects.push(Effect::Stop { target, id });
         }
         let next = (self.listing.ended + self.listing_interval()).max(self.listing.backoff.until);
-        if self.listing.began.is_none() && now >= next {
+        if self.listing.began.is_none() && now >= next.max(self.listing.allowed_at) {
             self.listing.began = Some(now);
             effects.push(Effect::List(self.target()));
         }
@@ -107,7 +118,8 @@ impl Pool {
             it.is_busy && it.phase() == Phase::Stopping && it.record.id.as_deref() == Some(id)
         });
         if let Some(machine) = found {
-            (machine.is_busy, machine.next_stop) = (false, now + STOP_AGAIN);
+            (machine.is_busy, machine.next_stop) =
+                (false, now.max(self.listing.allowed_at) + STOP_AGAIN);
             machine.reason = result.clone().err();
             if result.is_ok() && !std::mem::replace(&mut machine.was_stopped, true) {
                 (machine.settled_at, machine.is_absent) = (now, false);
@@ -127,6 +139,7 @@ impl Pool {
     ) {
         let began = self.listing.began.take().unwrap_or(now);
         self.listing.ended = now;
+        self.listing.allowed_at = now + self.poll_interval();
         let mut listed = match listed {
             Ok(listed) => listed,
             Err(error) => {
