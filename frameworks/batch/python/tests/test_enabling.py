@@ -32,3 +32,13 @@ class Enabling(Case):
         self.assertEqual(done.stdout.splitlines(), OURS)
         self.assertEqual(self.command("allot-htcondor", "--path").stdout, f"{MODULES}\n")
         self.assertIn("cannot run absent", self.command("allot-htcondor", "absent", code=1).stderr)
+
+    def test_the_installed_dags_package_works_with_the_layer(self):
+        script = """import htcondor, pathlib
+from htcondor import dags
+dag = dags.DAG()
+dag.layer(name="a", submit_description=htcondor.Submit(executable="/bin/true"))
+print(htcondor.__file__, dags.write_dag(dag, pathlib.Path("d")).read_text(), open("d/a.sub").read())"""
+        printed = self.command("allot-htcondor", "python", "-c", script).stdout
+        for part in (OURS[0], "JOB a:0 a.sub", "executable = /bin/true"):
+            self.assertIn(part, printed)

@@ -104,6 +104,7 @@ impl Core {
     pub(super) fn on_plan(&mut self, plan: Plan) {
         if !Arc::ptr_eq(&self.plan.agents, &plan.agents) {
             self.follow_relays(&plan);
+            self.lifetimes.on_agents(self.now, &plan);
             self.eligibility = Eligibility::default();
             self.asking.as_of = None;
         }

@@ -35,6 +35,8 @@ pub(super) struct Autoclusters {
     others: BTreeMap<u32, Resources>,
     last: u32,
     pub(super) accounts: Accounts,
+    /// The uids of each account's jobs. `None` is the queue's own user.
+    pub(super) uids: BTreeMap<u32, BTreeSet<Option<u32>>>,
     /// The queue's file system domain, if it has one.
     pub(super) domain: Option<String>,
     /// How many there were when those that nobody has were forgotten.
@@ -54,6 +56,8 @@ impl Autoclusters {
         size.account = self
             .accounts
             .number(cluster.account(proc), cluster.submitted);
+        let uid = cluster.template.user.as_ref().map(|user| user.uid);
+        self.uids.entry(size.account).or_default().insert(uid);
         if cluster.is_choosy(proc)
             || edits.is_some_and(|edits| {
                 edits.requirements.is_some()

@@ -26,10 +26,12 @@ const ELIGIBLE_FOR: Duration = Duration::from_secs(60);
 /// The first job of a line.
 pub(super) type Head = (Rank, Place, Size);
 
-/// The agents that meet the requirements of each autocluster.
+/// The agents that meet the requirements of each autocluster, and by account if some agents serve one
+/// user only.
 #[derive(Debug, Default)]
 pub(super) struct Eligibility {
-    agents: BTreeMap<u32, Arc<Vec<AgentGroup>>>,
+    agents: BTreeMap<(u32, Option<u32>), Arc<Vec<AgentGroup>>>,
+    has_single_user_agents: Option<bool>,
     until: Timestamp,
 }
 
@@ -134,22 +136,29 @@ impl Core {
     fn shape(&mut self, size: Size, copies: u32) -> Shape {
         if self.eligibility.until <= self.now {
             self.eligibility = Eligibility {
-                agents: BTreeMap::new(),
                 until: self.now + ELIGIBLE_FOR,
+                ..Eligibility::default()
             };
         }
-        if size.autocluster != 0 && !self.eligibility.agents.contains_key(&size.autocluster) {
+        let by_account = self
+            .eligibility
+            .has_single_user_agents
+            .get_or_insert_with(|| self.plan.agents.values().any(|it| it.is_single_user()));
+        let key = (size.autocluster, by_account.then_some(size.account));
+        if key != (0, None) && !self.eligibility.agents.contains_key(&key) {
             let matching = self.plan.agents.values().filter(|agent| {
-                self.look(self.now, agent)
-                    .meets(&self.autoclusters, size.autocluster)
+                self.accepts_user(size, agent)
+                    && self
+                        .look(self.now, agent)
+                        .meets(&self.autoclusters, size.autocluster)
             });
             let agents = AgentGroup::only(matching.map(|agent| agent.agent.clone()));
-            self.eligibility.agents.insert(size.autocluster, agents);
+            self.eligibility.agents.insert(key, agents);
         }
         let mut shape = Shape::new(self.autoclusters.resources(size));
         shape.any_ports = u32::try_from(size.ports).unwrap_or(u32::MAX);
         shape.copies = copies;
-        shape.eligible = self.eligibility.agents.get(&size.autocluster).cloned();
+        shape.eligible = self.eligibility.agents.get(&key).cloned();
         shape
     }
 
@@ -219,6 +228,27 @@ impl Core {
             .earmark(&offer.id)
             .is_none_or(|key| self.asking.stated.get(key) == Some(&size))
             && self.role_of(size) == offer.role
+            && self.accepts_user(size, offer)
+    }
+
+    /// If several users share an account, the agent itself refuses the jobs of the others.
+    fn accepts_user(&self, size: Size, agent: &Offer) -> bool {
+        let accepts = |uid: &Option<u32>| {
+            let user = uid.map(|uid| uid.to_string());
+            let user = user.as_deref().or(self.settings.container_user.as_deref());
+            user.is_none_or(|user| agent.accepts_user(user))
+        };
+        !agent.is_single_user()
+            || (self.autoclusters.uids.get(&size.account)).is_none_or(|all| all.iter().any(accepts))
+    }
+
+    /// How many agents and pools serve only another user.
+    pub(crate) fn n_refusing_user(&self, size: Size) -> usize {
+        self.plan
+            .agents
+            .values()
+            .filter(|it| !self.accepts_user(size, it))
+            .count()
     }
 
     /// Why the master cannot start an idle job.

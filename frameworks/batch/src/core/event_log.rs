@@ -136,6 +136,21 @@ pub enum Event<'a> {
     },
 }
 
+/// Adds a job's notes to the submit event at the end of `text`. A DAG node's name replaces the first.
+fn add_notes(text: &mut String, spec: &allotment_proto::allot::JobSpec, is_node: bool) {
+    for name in ["SubmitEventNotes", "SubmitEventUserNotes"]
+        .iter()
+        .skip(is_node.into())
+    {
+        if let Some(note) = super::job::text_attribute(spec, name) {
+            text.insert_str(
+                text.len() - "...\n".len(),
+                &format!("    {}\n", line(&note)),
+            );
+        }
+    }
+}
+
 impl Core {
     /// The job's own event log.
     fn own_log(&self, key: JobKey) -> Option<Cow<'_, str>> {
@@ -185,6 +200,12 @@ impl Core {
             ),
         };
         let zone = &self.settings.zone;
+        let write = |text: &mut String| {
+            write(text, now, zone, key, event);
+            if let Event::Submitted { node, .. } = event {
+                add_notes(text, &cluster.spec(key.proc), node.is_some());
+            }
+        };
         for path in paths.into_iter().flatten() {
             if let Some(Record::Log {
                 path: last,
@@ -195,11 +216,11 @@ impl Core {
                 && last == path
                 && whose.as_ref() == user
             {
-                write(text, now, zone, key, event);
+                write(text);
                 continue;
             }
             let (path, user, mut text) = (path.to_owned(), user.cloned(), String::new());
-            write(&mut text, now, zone, key, event);
+            write(&mut text);
             records.push(Record::Log { path, text, user });
         }
     }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
+use allotment_classads::{Expression, Value};
 use allotment_framework_sdk::Call;
 use allotment_proto::allot::{FileTransfer, JobSpec};
 use allotment_types::{AgentId, Fixed, Name, Resources, TaskId, Timestamp};
@@ -519,4 +520,17 @@ pub fn file_transfer(spec: &JobSpec) -> FileTransfer {
     spec.file_transfer
         .and_then(|mode| FileTransfer::try_from(mode).ok())
         .unwrap_or(FileTransfer::IfNeeded)
+}
+
+/// The value of one of a job's attributes, if it is a text.
+pub(super) fn text_attribute(spec: &JobSpec, name: &str) -> Option<String> {
+    let mut attributes = spec.attributes.iter().flat_map(|list| &list.items);
+    match attributes
+        .rfind(|it| it.name.eq_ignore_ascii_case(name))?
+        .value
+        .parse()
+    {
+        Ok(Expression::Literal(Value::Text(text))) => Some(text.to_string()),
+        _ => None,
+    }
 }

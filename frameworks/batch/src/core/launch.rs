@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use allotment_framework_sdk::{Command, Offer, Task, Uri};
 use allotment_proto::allot::{FileTransfer, JobContainer, JobSpec};
+use allotment_proto::output_files;
 use allotment_proto::usage::OWNER_LABEL;
 use allotment_types::{Name, Ranges, TaskId};
 use prost::Message as _;
 
 use super::ads::{self, Facts};
-use super::job::file_transfer;
+use super::job::{file_transfer, text_attribute};
 use super::outcome::is_inside;
 use super::sharing::{Direct, is_proxy};
 use super::{chirp, container, plugins, shell, startup};
@@ -82,7 +83,7 @@ pub(super) fn executable_name(spec: &JobSpec) -> &str {
     let (path, name) = (spec.executable(), base_name(spec.executable()));
     let mut inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
     let is_taken = inputs.any(|input| input != path && base_name(input) == name);
-    if is_taken || super::outcome::ours(name) {
+    if is_taken || output_files::PLAIN.contains(&name) || super::outcome::ours(name) {
         EXECUTABLE
     } else {
         name
@@ -177,13 +178,18 @@ pub(super) fn build(
     for variable in spec.environment.iter().flat_map(|list| &list.items) {
         env.insert(variable.name.clone(), variable.value.clone());
     }
+    if copies {
+        env.insert(output_files::HIDE_VARIABLE.to_owned(), String::new());
+    }
     let arguments = spec.arguments.as_ref().map(|list| list.items.clone());
     let mut program = Program {
         path,
         arguments: arguments.unwrap_or_default(),
         stdin,
         ads,
-        folder: (!copies).then(|| spec.initial_dir.clone().unwrap_or_default()),
+        folder: (!copies).then(|| {
+            text_attribute(spec, "RemoteIwd").unwrap_or_else(|| spec.initial_dir().to_owned())
+        }),
         merges_stderr: !spec.output().is_empty() && spec.output == spec.error,
     };
     if copies && spec.plugins.is_some() {

@@ -541,7 +541,10 @@ impl Core {
         if running.run.started.is_some() {
             self.log(now, key, Event::Evicted { reason });
         }
-        self.make_idle(now, key, Some(reason.into()));
+        match self.check_lost_run(now, key, &running.run) {
+            Some(reason) => self.hold_ended(now, key, super::lifetimes::HOLD_CODE, 0, &reason),
+            None => self.make_idle(now, key, Some(reason.into())),
+        }
     }
 
     /// Puts a job at its place among the idle ones.
@@ -605,6 +608,7 @@ impl Core {
             self.counts.completed += 1;
             self.counts.failed += u64::from(!success);
         }
+        self.lifetimes.forget(key);
         self.note_for_factory(key);
         self.close_if_done(now, key.cluster);
         self.out.then.push(Effect::Ended(Ended {

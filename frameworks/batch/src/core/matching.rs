@@ -305,7 +305,9 @@ impl Core {
             kept::read_from(&mut spec, &access.inputs());
         }
         let near = self.shares_files(offer);
-        let direct = self.settings.sharing.direct(&spec, offer, near);
+        let sees_files =
+            near || super::sharing::is_on_own_site(&spec, offer, &self.settings.hostname);
+        let direct = self.settings.sharing.direct(&spec, offer, sees_files);
         java::as_command(&mut spec, direct.directory);
         let is_resumed = job.checkpoints > 0;
         if let Some(folder) = access.checkpoint(key, job.checkpoints) {

@@ -52,6 +52,7 @@ mod jobs;
 pub mod kept;
 mod launch;
 mod life;
+mod lifetimes;
 mod limits;
 mod machine_macros;
 mod matching;
@@ -427,6 +428,7 @@ pub struct Core {
     plan: Plan,
     teams: teams::Teams,
     eligibility: demand::Eligibility,
+    lifetimes: lifetimes::Lifetimes,
     next_cluster: u32,
     /// Ids that were given out and not used yet.
     reserved: BTreeSet<u32>,
@@ -479,6 +481,7 @@ impl Core {
             plan: Plan::default(),
             teams: teams::Teams::default(),
             eligibility: demand::Eligibility::default(),
+            lifetimes: lifetimes::Lifetimes::default(),
             next_cluster: durable.next_cluster.max(1),
             reserved: BTreeSet::new(),
             next_sequence: durable.next_sequence,

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use allotment_proto::allot::{FileTransfer, JobSpec, SandboxEntry, SandboxSummary};
+use allotment_proto::output_files;
 
 use super::job::{Exit, JobKey, Run, file_transfer};
 use super::launch::{ARCHIVE, EXECUTABLE, JOB_AD, MACHINE_AD, STDIN, base_name, executable_name};
@@ -221,7 +222,8 @@ pub(super) fn bytes(files: &[TransferFile], wanted: Option<&Wanted>, left: &Sand
 
 /// What the queue itself put into the sandbox.
 pub(super) fn ours(name: &str) -> bool {
-    ["stdout", "stderr", EXECUTABLE, STDIN, JOB_AD, MACHINE_AD].contains(&name)
+    [EXECUTABLE, STDIN, JOB_AD, MACHINE_AD].contains(&name)
+        || output_files::HIDDEN.contains(&name)
         || name.starts_with(ARCHIVE)
         || name.starts_with(plugins::NOTES)
 }
@@ -234,6 +236,9 @@ pub fn changed(entries: &[SandboxEntry], inputs: &[String], folder: &str) -> Vec
         .iter()
         .find_map(|mark| entries.iter().find(|entry| entry.name == *mark));
     let start = start.and_then(|entry| entry.changed_ns);
+    // An older agent keeps the streams under their plain names.
+    let are_hidden = entries.iter().any(|it| it.name == output_files::HIDDEN[0]);
+    let is_stream = |name: &str| !are_hidden && output_files::PLAIN.contains(&name);
     let is_wanted = |entry: &&SandboxEntry| {
         let regular = !entry.directory && entry.file.is_some();
         let touched = match (start, entry.changed_ns) {
@@ -241,7 +246,7 @@ pub fn changed(entries: &[SandboxEntry], inputs: &[String], folder: &str) -> Vec
             // An agent or a run of an earlier version: its inputs are taken for unchanged.
             _ => !inputs.contains(&entry.name),
         };
-        regular && touched && !ours(&entry.name) && is_plain(&entry.name)
+        regular && touched && !ours(&entry.name) && !is_stream(&entry.name) && is_plain(&entry.name)
     };
     let wanted = entries.iter().filter(is_wanted);
     wanted

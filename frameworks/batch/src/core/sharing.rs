@@ -1,7 +1,10 @@
 //! Whether a run uses the submitter's files directly or gets copies in its sandbox.
 
+use std::path::Path;
+
 use allotment_framework_sdk::Offer;
 use allotment_proto::allot::{FileTransfer, JobSpec};
+use allotment_proto::pools;
 use allotment_types::AttributeValue;
 
 use super::job::file_transfer;
@@ -59,8 +62,33 @@ fn expects_transfer(spec: &JobSpec) -> bool {
         || spec.checkpoint_exit_code.is_some()
 }
 
+/// Whether the agent is a Slurm job that was submitted from the queue's host, and so sees the job's
+/// files. Slurm assumes a shared file system, apart from each node's temporary directories.
+pub(super) fn is_on_own_site(spec: &JobSpec, offer: &Offer, hostname: &str) -> bool {
+    let is_own = |host: &str| host.split('.').next() == hostname.split('.').next();
+    let is_local = |path: &&str| {
+        ["/tmp", "/var/tmp", "/dev/shm"]
+            .iter()
+            .any(|it| Path::new(path).starts_with(it))
+    };
+    offer.text_attribute(pools::SUBMIT_HOST).is_some_and(is_own)
+        && !offer
+            .attributes
+            .iter()
+            .any(|it| it.name.eq_ignore_ascii_case(FILE_SYSTEM_DOMAIN))
+        && ![
+            spec.initial_dir(),
+            spec.executable(),
+            spec.input(),
+            spec.output(),
+            spec.error(),
+        ]
+        .iter()
+        .any(is_local)
+}
+
 impl Sharing {
-    /// Decides for a run on `offer`, whose agent `is_near` if it is on the queue's machine.
+    /// Decides for a run on `offer`, whose agent `is_near` if it is on the queue's machine or Slurm site.
     pub(super) fn direct(&self, spec: &JobSpec, offer: &Offer, is_near: bool) -> Direct {
         let mut attributes = offer.attributes.iter();
         let domain = attributes.find(|it| it.name.eq_ignore_ascii_case(FILE_SYSTEM_DOMAIN));

@@ -11,6 +11,7 @@ use std::time::Duration;
 use allotment_framework_sdk::Cluster;
 use allotment_framework_sdk::runtime::Handle;
 use allotment_framework_sdk::sandbox::{SandboxEntry, Sandboxes, SandboxesError, Window};
+use allotment_proto::output_files;
 use allotment_types::{FrameworkId, TaskId};
 use futures_util::StreamExt as _;
 use tokio::sync::Semaphore;
@@ -448,9 +449,12 @@ impl Sandbox<'_> {
                 length: None,
                 follow: false,
             };
+            // Without the prefix, `stdout` means the stream and not the job's own file.
+            let is_ambiguous = !file.standard && output_files::is_stream(&file.name);
+            let path = format!("{}{}", if is_ambiguous { "./" } else { "" }, file.name);
             let reading = self
                 .sandboxes
-                .read(agent, &self.framework, task, &file.name, window);
+                .read(agent, &self.framework, task, &path, window);
             let error = match reading.await {
                 Ok(mut pieces) => loop {
                     match pieces.next().await {

@@ -38,6 +38,8 @@ pub(crate) struct Facts {
     is_over_quota: bool,
     /// How many agents leave before its declared run time has passed.
     n_leaving: usize,
+    /// How many agents and pools serve only another user.
+    n_refusing: usize,
     /// The master's advice then has their decision.
     has_pools: bool,
     /// What the master says.
@@ -54,6 +56,7 @@ impl Facts {
             gathers: core.gathers_for(),
             reason: core.wait_reason(key),
             n_leaving: core.n_leaving_during(allotment_framework_sdk::runtime::now(), job.size),
+            n_refusing: core.n_refusing_user(job.size),
             has_pools: core.has_pools(),
             is_over_quota: core.is_over_quota(job.size),
             surroundings: core.surroundings(allotment_framework_sdk::runtime::now()),
@@ -108,6 +111,9 @@ impl Facts {
                     ]),
                     None => lines.push(format!("running {place}")),
                 }
+                if job.starts > 1 {
+                    lines.push(format!("this is its start number {}", job.starts));
+                }
                 if self.ended {
                     lines.push(
                         "the task has exited, but its output is not transferred yet; if this \
@@ -155,6 +161,13 @@ impl Facts {
         match cluster.agents().await {
             Ok(agents) => lines.extend(self.nearest(&agents)),
             Err(error) => lines.push(format!("cannot list the agents: {error}")),
+        }
+        if self.n_refusing > 0 {
+            lines.push(format!(
+                "{} of the agents and pools run without root as another user, and refuse it; add an \
+                 agent that runs as root or as the job's user",
+                self.n_refusing
+            ));
         }
         if self.n_leaving > 0 {
             lines.push(format!(
@@ -258,6 +271,7 @@ impl Facts {
         if let Some(agent) = active.iter().find(has_room) {
             if self.reason.is_some()
                 || self.n_leaving > 0
+                || self.n_refusing > 0
                 || self.is_over_quota
                 || self.short.is_some()
                 || self.ahead > Some(0)

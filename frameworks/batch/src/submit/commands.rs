@@ -211,8 +211,6 @@ const UNIVERSE: &str = "the grid and vm universes are not supported";
 const TRANSFER: &str = "every new or changed file at the top of the sandbox is transferred back, or the files \
      listed in transfer_output_files; remove it";
 const SCHEDULE: &str = "jobs run as soon as resources are available; remove it";
-const MAIL: &str = "no mail is sent";
-const STREAM: &str = "input is read in place or transferred before the job starts";
 
 /// Refused commands: all names in lower case; a `*` at the end stands for any rest.
 const REFUSED: &[(&str, &str)] = &[
@@ -236,36 +234,21 @@ const REFUSED: &[(&str, &str)] = &[
     ("kill_sig*", POLICY),
     ("max_transfer_*", TRANSFER),
     ("noop_job*", "remove the job instead"),
+    (
+        "public_input_files",
+        "list the files in transfer_input_files",
+    ),
     ("remove_kill_sig", POLICY),
     ("root_dir", "specify an image with container_image instead"),
     ("success_checkpoint*", CHECKPOINT),
     ("vm_*", UNIVERSE),
 ];
 
-/// Commands that are accepted without an effect.
-const NO_EFFECT: &[(&str, &str)] = &[
-    (
-        "copy_to_spool",
-        "the executable is read when the job starts",
-    ),
-    ("coresize", "core files are not transferred back"),
-    ("description", "it is not shown"),
-    ("email_attributes", MAIL),
-    (
-        "job_lease_duration",
-        "running jobs are kept for a week without the queue",
-    ),
-    ("job_max_vacate_time", "the agent's grace period applies"),
-    ("notify_user", MAIL),
-    (
-        "run_as_owner",
-        "the queue's operator decides which user jobs run as",
-    ),
-    ("stream_input", STREAM),
-    (
-        "want_graceful_removal",
-        "removed jobs always get SIGTERM first",
-    ),
+/// Commands that set a text attribute of the job.
+pub(super) const TEXT_ATTRIBUTES: [(&str, &str); 3] = [
+    ("remote_initialdir", "RemoteIwd"),
+    ("submit_event_notes", "SubmitEventNotes"),
+    ("submit_event_user_notes", "SubmitEventUserNotes"),
 ];
 
 /// A command whose value is an expression that decides as the job goes on.
@@ -373,15 +356,17 @@ pub fn judge(name: &str) -> Verdict {
     if let Some((_, instead)) = REFUSED.iter().find(|(pattern, _)| fits(&name, pattern)) {
         return Verdict::Refused(instead);
     }
-    if let Some((_, why)) = NO_EFFECT.iter().find(|(pattern, _)| fits(&name, pattern)) {
+    if let Some(why) = super::no_effect::reason(&name) {
         return Verdict::NoEffect(why);
     }
     Verdict::Custom
 }
 
-fn fits(name: &str, pattern: &str) -> bool {
+pub(super) fn fits(name: &str, pattern: &str) -> bool {
     match pattern.strip_suffix('*') {
-        Some(head) => name.starts_with(head),
+        Some(head) => head
+            .strip_prefix('*')
+            .map_or_else(|| name.starts_with(head), |part| name.contains(part)),
         None => name == pattern,
     }
 }

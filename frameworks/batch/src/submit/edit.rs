@@ -8,7 +8,7 @@ use super::job::RUNTIMES;
 use super::job::policies::limits;
 use super::lines::shorten;
 use super::quote;
-use super::values::{cpus, expression, integer, list, memory_mib, size};
+use super::values::{cpus, disk_kib, expression, integer, list, memory_mib};
 
 /// Attributes that the queue sets, or that are fixed at submission.
 const FIXED: [&str; 20] = [
@@ -199,7 +199,7 @@ pub fn changes<'a>(settings: impl IntoIterator<Item = &'a str>) -> Result<JobSpe
                 spec.memory_mib = Some(memory_mib(value).map_err(wrong)?);
             }
             Verdict::Known(Command::RequestDisk) => {
-                spec.disk_kib = Some(size(value, 1).map_err(wrong)?);
+                spec.disk_kib = Some(disk_kib(value).map_err(wrong)?);
             }
             Verdict::Known(Command::Priority) => {
                 let number = integer(value, i32::MIN.into(), i32::MAX.into()).map_err(wrong)?;

@@ -171,6 +171,24 @@ impl<'a> Builder<'a> {
         if reader.flag(&["want_io_proxy", "wantioproxy"]).is_some() {
             attributes.push((WANT_IO_PROXY.to_owned(), "true".to_owned()));
         }
+        for (command, attribute) in super::commands::TEXT_ATTRIBUTES {
+            let literal = |text: &str| {
+                Ok(format!(
+                    "\"{}\"",
+                    unquoted(text).replace('\\', "\\\\").replace('"', "\\\"")
+                ))
+            };
+            attributes.extend(
+                reader
+                    .named(&[command], literal)
+                    .map(|it| (attribute.to_owned(), it)),
+            );
+        }
+        if reader.named(&["remote_initialdir"], |_| Ok(())).is_some()
+            && spec.file_transfer() != FileTransfer::No
+        {
+            self.warn("`remote_initialdir` has no effect on a job that runs in a sandbox");
+        }
         // `+Arguments = "a b"` replaces what the command says.
         let mut parts = JobSpec::default();
         attributes.retain(|(name, value)| {
@@ -200,8 +218,7 @@ impl<'a> Builder<'a> {
             let said = attributes
                 .iter()
                 .find(|(known, _)| known.eq_ignore_ascii_case(name));
-            let seconds = arith::evaluate(&said?.1)?.as_i64()?;
-            u64::try_from(seconds).ok().filter(|seconds| *seconds > 0)
+            super::values::whole(&arith::evaluate(&said?.1)?.as_f64().to_string(), 1.0)
         });
         if let Some((_, value)) = attributes
             .iter()
@@ -305,12 +322,6 @@ impl<'a> Builder<'a> {
                 let problem = "should_transfer_files = NO disables file transfer; remove one of the two \
                      commands";
                 reader.refuse(command, problem);
-            }
-            if paths.any(|path| matches!(path.rsplit('/').next(), Some("stdout" | "stderr"))) {
-                self.warn(
-                    "at the top of a sandbox, `stdout` and `stderr` are the job's standard output \
-                     and error; give your own files other names",
-                );
             }
         }
         spec.initial_dir = Some(folder);

@@ -53,7 +53,6 @@ pub struct Macros<'w> {
     /// `$$(Name)` was seen.
     machine_macros: Cell<bool>,
     new_executable: bool,
-    no_effect: Vec<String>,
     /// Work left for the expansion of one value.
     budget: RefCell<usize>,
 }
@@ -83,7 +82,6 @@ impl<'w> Macros<'w> {
             is_parallel: Cell::new(false),
             machine_macros: Cell::new(false),
             new_executable: false,
-            no_effect: Vec::new(),
             budget: RefCell::new(EXPANSION_MAX),
         }
     }
@@ -112,12 +110,12 @@ impl<'w> Macros<'w> {
                 );
                 return Err(SubmitError::new(line, problem));
             }
-            Verdict::NoEffect(why) => {
-                let text = format!("line {line}: `{name}` has no effect: {why}");
-                self.no_effect.push(text);
-            }
             Verdict::Known(commands::Command::Executable) => self.new_executable = true,
-            Verdict::Refused(_) | Verdict::Known(_) | Verdict::Policy | Verdict::Custom => {}
+            Verdict::Refused(_)
+            | Verdict::NoEffect(_)
+            | Verdict::Known(_)
+            | Verdict::Policy
+            | Verdict::Custom => {}
         }
         let key = name.to_ascii_lowercase();
         // `A = $(A) more` adds to what A was.
@@ -303,17 +301,21 @@ impl<'w> Macros<'w> {
 
     /// Sentences about lines that had no effect.
     pub fn unused(&self) -> Vec<String> {
-        let mut out = self.no_effect.clone();
-        for (key, entry) in &self.table {
-            if !entry.used.get()
-                && !key.starts_with("my.")
-                && commands::judge(&entry.name) == Verdict::Custom
-            {
-                out.push(format!(
-                    "line {}: `{}` is not a submit command and no other line uses it; is it a \
-                     typo?",
-                    entry.line, entry.name
-                ));
+        // A name that another line expands is the user's own macro.
+        let unused = self
+            .table
+            .iter()
+            .filter(|(key, it)| !it.used.get() && !key.starts_with("my."));
+        let mut unused: Vec<&Entry> = unused.map(|(_, entry)| entry).collect();
+        unused.sort_by_key(|entry| entry.line);
+        let mut out = Vec::new();
+        for Entry { name, line, .. } in unused {
+            match commands::judge(name) {
+                Verdict::NoEffect(why) => out.push(format!("line {line}: `{name}` has no effect: {why}")),
+                Verdict::Custom => out.push(format!(
+                    "line {line}: `{name}` is not a submit command and no other line uses it; is it a typo?"
+                )),
+                Verdict::Known(_) | Verdict::Policy | Verdict::Refused(_) => {}
             }
         }
         out

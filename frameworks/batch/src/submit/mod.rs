@@ -24,6 +24,7 @@ mod files;
 pub mod job;
 pub mod lines;
 pub mod macros;
+mod no_effect;
 pub mod queue;
 pub mod quote;
 pub mod spec;

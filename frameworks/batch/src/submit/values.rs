@@ -101,7 +101,7 @@ pub(super) fn cpus(value: &str) -> Result<u64, String> {
 }
 
 /// A size in units of `unit` KiB, rounded up.
-pub(super) fn size(value: &str, unit: u64) -> Result<u64, String> {
+fn size(value: &str, unit: u64, least: f64) -> Result<u64, String> {
     const SIZE_MAX: f64 = 1e12;
     let trimmed = value.trim();
     let bad = || {
@@ -127,7 +127,7 @@ pub(super) fn size(value: &str, unit: u64) -> Result<u64, String> {
     let number = number.ok_or_else(bad)?;
     #[expect(clippy::cast_precision_loss, reason = "powers of two")]
     let size = (number * kib as f64 / unit as f64).ceil();
-    if !(1.0..=SIZE_MAX).contains(&size) {
+    if number < 0.0 || !(least..=SIZE_MAX).contains(&size) {
         return Err(format!(
             "{:?} is out of range; use more than 0 and less than an exabyte",
             shorten(value)
@@ -136,7 +136,7 @@ pub(super) fn size(value: &str, unit: u64) -> Result<u64, String> {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "between 1 and 10^12"
+        reason = "between 0 and 10^12"
     )]
     Ok(size as u64)
 }
@@ -155,7 +155,8 @@ pub fn whole(value: &str, parts: f64) -> Option<u64> {
 
 /// An integer between two others; `1.0` is one, too.
 pub(super) fn integer(value: &str, low: i64, high: i64) -> Result<i64, String> {
-    let number = arith::evaluate(value).and_then(arith::Number::as_i64);
+    let number = arith::evaluate(value).filter(|number| number.as_f64().fract() == 0.0);
+    let number = number.and_then(arith::Number::as_i64);
     let within = number.filter(|n| (low..=high).contains(n));
     within.ok_or_else(|| {
         format!(
@@ -170,5 +171,10 @@ pub(super) fn integer(value: &str, low: i64, high: i64) -> Result<i64, String> {
 /// # Errors
 /// What is wrong with it.
 pub fn memory_mib(value: &str) -> Result<u64, String> {
-    size(value, 1024)
+    size(value, 1024, 1.0)
+}
+
+/// An amount of disk in KiB. Zero requests none.
+pub(super) fn disk_kib(value: &str) -> Result<u64, String> {
+    size(value, 1, 0.0)
 }

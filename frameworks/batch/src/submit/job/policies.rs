@@ -8,7 +8,7 @@ use allotment_proto::allot::{JobSpec, JobVariable, JobVariables};
 use super::super::commands::{Command, POLICIES, Verdict, judge};
 use super::super::lines::shorten;
 use super::super::values::{
-    boolean, cpus, expression, integer, list, memory_mib, size, unquoted, whole,
+    boolean, cpus, disk_kib, expression, integer, list, memory_mib, unquoted, whole,
 };
 use super::{Builder, Reader, require, text, transfers, variables};
 use crate::core::outcome::is_inside;
@@ -19,7 +19,7 @@ type Asks = (Command, &'static str, fn(&str) -> Result<u64, String>);
 const ASKS: [Asks; 3] = [
     (Command::RequestCpus, "RequestCpus", cpus),
     (Command::RequestMemory, "RequestMemory", memory_mib),
-    (Command::RequestDisk, "RequestDisk", |value| size(value, 1)),
+    (Command::RequestDisk, "RequestDisk", disk_kib),
 ];
 
 /// What is known of a job that ran, for what it asks the next time.
@@ -150,7 +150,7 @@ impl Builder<'_> {
         });
         spec.cpus_milli = asked[0].take();
         spec.memory_mib = asked[1].take();
-        spec.disk_kib = asked[2].take();
+        spec.disk_kib = asked[2].take().filter(|kib| *kib > 0);
         spec.requests = variables(requests);
         let mut others = Vec::new();
         for name in reader

@@ -16,9 +16,11 @@ from allotment_batch.compat.errors import (
 )
 from allotment_batch.compat.event import JobEvent
 from allotment_batch.compat.event_log import JobEventLog
+from allotment_batch.compat.installed import expose_dags
 from allotment_batch.compat.schedd import SubmitResult
 from allotment_batch.compat.version1 import Schedd, Submit, Transaction
 
+__path__ = expose_dags(__name__)
 __getattr__ = missing(__name__)
 __all__ = [
     "AdTypes", "Collector", "DaemonTypes", "HTCondorEnumError", "HTCondorException", "HTCondorIOError",

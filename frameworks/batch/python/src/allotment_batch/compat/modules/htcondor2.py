@@ -6,11 +6,13 @@ from allotment_batch.compat.enums import AdTypes, DaemonTypes, JobAction, JobEve
 from allotment_batch.compat.errors import HTCondorException, missing
 from allotment_batch.compat.event import JobEvent
 from allotment_batch.compat.event_log import JobEventLog
+from allotment_batch.compat.installed import expose_dags
 from allotment_batch.compat.schedd import Schedd, SubmitResult
 from allotment_batch.compat.submit import Submit
 
 AdType, DaemonType, QueryOpt = AdTypes, DaemonTypes, QueryOpts
 
+__path__ = expose_dags(__name__)
 __getattr__ = missing(__name__)
 __all__ = [
     "AdType", "AdTypes", "Collector", "DaemonType", "DaemonTypes", "HTCondorException", "JobAction", "JobEvent",

@@ -1,0 +1,92 @@
+//! Holds a job that is killed again and again because it runs longer than its agents live.
+//!
+//! One such run proves nothing, because it may have started late. So the lost runs are added up, each
+//! as a fraction of its agent's life. The sums are soft state.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use allotment_framework_sdk::Plan;
+use allotment_proto::pools;
+use allotment_types::{AgentId, Timestamp};
+
+use super::Core;
+use super::job::{JobKey, Run};
+
+/// Two runs that each had almost a whole life.
+const LIVES_LOST_MAX: f64 = 1.6;
+/// Allows for the difference between the clocks of the queue and the master.
+const CLOCK_SKEW: Duration = Duration::from_secs(5);
+/// An agent may leave the plan before its last updates arrive.
+const KEPT: Duration = Duration::from_secs(600);
+/// HTCondor's `SystemPolicy`.
+pub(super) const HOLD_CODE: u32 = 26;
+
+#[derive(Debug, Default)]
+pub(super) struct Lifetimes {
+    /// When each agent with a lifetime was first seen, and when it leaves.
+    agents: BTreeMap<AgentId, (Timestamp, Timestamp)>,
+    losses: BTreeMap<JobKey, Losses>,
+}
+
+#[derive(Debug, Default)]
+struct Losses {
+    n_runs: u32,
+    lives: f64,
+    longest: Duration,
+    /// The job's number of checkpoints. A new one is progress.
+    checkpoints: u32,
+}
+
+impl Lifetimes {
+    pub(super) fn on_agents(&mut self, now: Timestamp, plan: &Plan) {
+        self.agents.retain(|_, (_, end)| now < *end + KEPT);
+        for (id, agent) in plan.agents.iter() {
+            if let Some(away) = agent.unavailability
+                && agent.text_attribute(pools::ENDS_AT).is_some()
+            {
+                self.agents.entry(id.clone()).or_insert((now, away.start)).1 = away.start;
+            }
+        }
+    }
+
+    pub(super) fn forget(&mut self, job: JobKey) {
+        self.losses.remove(&job);
+    }
+}
+
+impl Core {
+    /// Counts a lost run, and returns the reason if the job must be held.
+    pub(super) fn check_lost_run(
+        &mut self,
+        now: Timestamp,
+        key: JobKey,
+        run: &Run,
+    ) -> Option<String> {
+        let known = self.lifetimes.agents.get(&run.agent).copied();
+        let (seen, end) = known.filter(|(_, end)| *end <= now + CLOCK_SKEW)?;
+        let checkpoints = self.jobs.get(&key)?.checkpoints;
+        let losses = self.lifetimes.losses.entry(key).or_default();
+        if losses.checkpoints != checkpoints {
+            *losses = Losses {
+                checkpoints,
+                ..Losses::default()
+            };
+        }
+        let (ran, life) = (end.since(run.launched), end.since(seen.min(run.launched)));
+        losses.n_runs += 1;
+        losses.lives += ran.div_duration_f64(life.max(CLOCK_SKEW));
+        losses.longest = losses.longest.max(ran);
+        if losses.lives < LIVES_LOST_MAX {
+            return None;
+        }
+        let Losses {
+            n_runs, longest, ..
+        } = self.lifetimes.losses.remove(&key)?;
+        Some(format!(
+            "it was killed {n_runs} times because its agent's lifetime ended, after at most {} s; raise \
+             the pool's --lifetime, declare +MaxRuntime or use checkpoints, and release the job",
+            longest.as_secs()
+        ))
+    }
+}
