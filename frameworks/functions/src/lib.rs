@@ -15,6 +15,7 @@ mod edge;
 mod gateway;
 pub mod link;
 pub mod map;
+pub mod replacement;
 pub mod runtimes;
 pub mod s3;
 pub mod schedule;

@@ -8,7 +8,8 @@ use super::definitions::routes;
 use super::function::Function;
 use super::workers::Phase;
 use super::{Core, Counters, Shared};
-use crate::definition::FunctionView;
+use crate::definition::{Code, FunctionView};
+use crate::runtimes::Runtime;
 use crate::trigger::Trigger;
 
 /// What is wrong with a function.
@@ -79,6 +80,33 @@ impl Function {
         }
     }
 
+    /// The function's interpreter, if every agent reported at its start that it lacks it.
+    fn missing_interpreter(&self, shared: &Shared) -> Option<String> {
+        let (definition, agents) = (self.definition(), &shared.plan.agents);
+        let is_from_agent =
+            matches!(definition.code, Code::Zip(_)) && !definition.environment.contains_key("PATH");
+        let runtime = shared.settings.runtimes.get(&definition.runtime).ok()?;
+        let (program, fact, value) = match &runtime {
+            Runtime::Python(program) => {
+                (program.as_str(), "python=", program.strip_prefix("python")?)
+            }
+            Runtime::Node => ("node", "node=", "true"),
+            _ => return None,
+        };
+        let is_missing = || {
+            agents.values().all(|agent| {
+                let mut facts = agent
+                    .text_attribute("allot.platform")
+                    .unwrap_or_default()
+                    .split(',');
+                let values = facts.find_map(|it| it.strip_prefix(fact));
+                values.is_some_and(|values| values.split(' ').all(|it| it != value))
+            })
+        };
+        (is_from_agent && self.workers.is_empty() && !agents.is_empty() && is_missing())
+            .then(|| program.to_owned())
+    }
+
     /// Errors can quote payloads, so `is_member` decides whether they are shown.
     fn problem(&self, shared: &Shared, is_member: bool) -> Option<Problem> {
         let name = self.name();
@@ -121,6 +149,13 @@ impl Function {
                 format!("its latest call failed{detail}"),
                 next,
                 Some(*at),
+            ));
+        }
+        if let Some(program) = self.missing_interpreter(shared) {
+            return Some(failing(
+                format!("it cannot run, because no agent has `{program}`"),
+                "Install it and restart the agent, choose another runtime, or ask an operator for `allot functions --runtime`.".to_owned(),
+                None,
             ));
         }
         let n_failed = self.events.failed.len();

@@ -96,7 +96,13 @@ impl Shared {
 
 impl Function {
     fn may_use(&self, agent: &Offer) -> bool {
-        agent.has_feature(WRAPPER) && !self.start_failures.agents.contains(&agent.agent)
+        agent.has_feature(WRAPPER)
+            && self
+                .stored
+                .host_user
+                .iter()
+                .all(|user| agent.accepts_user(user))
+            && !self.start_failures.agents.contains(&agent.agent)
     }
 }
 
@@ -114,11 +120,13 @@ impl Core {
 
     fn entries(&self, role: &Role) -> Vec<Waiting> {
         let (line, agents) = (self.line(role), &self.shared.plan.agents);
-        let has_old_agents =
-            !line.is_empty() && agents.values().any(|agent| !agent.has_feature(WRAPPER));
+        let has_limited_agents = !line.is_empty()
+            && agents
+                .values()
+                .any(|agent| !agent.has_feature(WRAPPER) || agent.is_single_user());
         let entries = line.iter().take(ENTRIES_MAX).map(|function| {
             let mut shape = Shape::new(function.resources());
-            if has_old_agents || !function.start_failures.agents.is_empty() {
+            if has_limited_agents || !function.start_failures.agents.is_empty() {
                 let usable = agents.iter().filter(|(_, agent)| function.may_use(agent));
                 shape.eligible = Some(AgentGroup::only(usable.map(|(id, _)| id.clone())));
             }

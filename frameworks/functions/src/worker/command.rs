@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -19,27 +19,10 @@ use super::{MAP_DIRECTORY, Program};
 use crate::archive::enclosed;
 use crate::definition::PAYLOAD_LEN_MAX;
 use crate::link::{CommandInput, Outcome};
+use crate::replacement::arguments;
 
-const PLACEHOLDER: &[u8] = b"{}";
 const STDERR_LEN_MAX: usize = 64 * 1024;
 const KILLED: i32 = 9;
-
-/// The arguments with each `{}` replaced, or with the input at the end if there is none.
-fn arguments(words: &[OsString], input: &[u8]) -> Vec<OsString> {
-    let mut is_used = false;
-    let mut replaced = Vec::new();
-    for word in words {
-        let (mut rest, mut bytes) = (word.as_bytes(), Vec::new());
-        while let Some(at) = rest.windows(2).position(|it| it == PLACEHOLDER) {
-            bytes.extend([&rest[..at], input].concat());
-            (rest, is_used) = (&rest[at + 2..], true);
-        }
-        bytes.extend(rest);
-        replaced.push(OsString::from_vec(bytes));
-    }
-    replaced.extend((!is_used).then(|| OsString::from_vec(input.to_vec())));
-    replaced
-}
 
 /// The last `limit` bytes of a stream, and its length.
 async fn tail(
@@ -130,8 +113,19 @@ async fn run_one(
         tail(stdout, PAYLOAD_LEN_MAX),
         tail(stderr, STDERR_LEN_MAX)
     )?;
+    let copy = directory.join(std::ffi::OsStr::from_bytes(&input.argument));
+    let is_changed = |sent: &Vec<u8>| {
+        let is_same_len = copy
+            .metadata()
+            .is_ok_and(|it| it.is_file() && it.len() == sent.len() as u64);
+        !is_same_len || std::fs::read(&copy).ok().as_ref() != Some(sent)
+    };
     let outcome = match status.success() {
         false => Outcome::error("Command.Failed", &describe(status)),
+        true if input.file.as_ref().is_some_and(is_changed) => Outcome::error(
+            "Command.ChangedInput",
+            "the command changed or deleted its input, which is only the worker's copy; print the result to stdout, or use --shared",
+        ),
         true if len > PAYLOAD_LEN_MAX => too_large(),
         true => Outcome {
             payload: stdout.into(),
@@ -181,31 +175,22 @@ pub(super) fn start(
             {
                 let name = left.strip_prefix(&directory).unwrap_or(&left).display();
                 let note = format!(
-                    "allot: the file {name} stays on the worker; print results to stdout, or use --shared\n"
+                    "the file {name} stays on the worker; print results to stdout, or use --shared"
                 );
-                (outcome.log, code) = ([&outcome.log, note.as_bytes()].concat().into(), None);
+                if outcome.payload.is_empty() {
+                    // That file is the command's only result.
+                    let _may_be_gone = std::fs::remove_file(&left);
+                    outcome = Outcome {
+                        log: outcome.log,
+                        ..Outcome::error("Command.LostOutput", &note)
+                    };
+                    n_runs = 0;
+                } else {
+                    let note = format!("allot: {note}\n");
+                    (outcome.log, code) = ([&outcome.log, note.as_bytes()].concat().into(), None);
+                }
             }
             calls.respond(&call.id, outcome);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_input_stays_one_argument_and_is_not_expanded_again() {
-        let of = |words: &[&str]| {
-            arguments(
-                &words.iter().map(OsString::from).collect::<Vec<_>>(),
-                b"a {}; b",
-            )
-        };
-        assert_eq!(
-            of(&["cp", "{}", "{}.{}"]),
-            ["cp", "a {}; b", "a {}; b.a {}; b"]
-        );
-        assert_eq!(of(&["wc", "-l"]), ["wc", "-l", "a {}; b"]);
     }
 }

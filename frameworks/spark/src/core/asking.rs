@@ -61,13 +61,23 @@ impl Core {
     fn waiting_in(&self, role: &Role) -> Vec<Waiting> {
         let line = self.in_line(role);
         let mut entries = Vec::new();
-        let has_relayed = self.plan.agents.values().any(|agent| is_relayed(agent));
+        let has_limited = self
+            .plan
+            .agents
+            .values()
+            .any(|it| is_relayed(it) || it.is_single_user());
         for (at, (id, app)) in line.iter().enumerate().take(ENTRIES_MAX) {
             let shuns = |agent| app.live.shuns(agent, self.now);
-            let is_picky = has_relayed || app.live.shunned.keys().any(shuns);
+            let first = app
+                .live
+                .waiting
+                .values()
+                .find_map(|pods| self.pods.get(pods.values().next()?));
+            let is_picky = has_limited || app.live.shunned.keys().any(shuns);
             let stated = |shape: Shape| {
                 let agents = self.plan.agents.iter();
                 let suited = agents
+                    .filter(|(_, agent)| first.is_none_or(|pod| pod.is_accepted_by(agent)))
                     .filter(|(id, agent)| !shuns(id) && is_relayed(agent) == shape.is_relayed);
                 let mut stated = shape.stated();
                 stated.eligible = (is_picky || shape.is_relayed)

@@ -22,6 +22,14 @@ const ASK_AGAIN: Duration = Duration::from_secs(30);
 /// Of environments in one call: well below the largest message. The rest is offered again.
 const ACCEPT_LEN_MAX: usize = 4 * 1024 * 1024;
 
+impl Pod {
+    /// Whether the agent can run it under its team's account.
+    pub(super) fn is_accepted_by(&self, agent: &Offer) -> bool {
+        let account = self.program.as_ref().and_then(|it| it.host_user.as_ref());
+        account.is_none_or(|account| agent.accepts_user(account))
+    }
+}
+
 impl Core {
     pub(super) fn on_offers(&mut self, mut offers: Vec<Offer>) {
         let earmarked: BTreeSet<String> = offers
@@ -139,7 +147,9 @@ impl Core {
                 let (_, key) = fitting
                     .filter_map(|(shape, pods)| {
                         pods.first_key_value().filter(|(_, key)| {
-                            self.pods.get(*key).is_some_and(|pod| may_use(shape, pod))
+                            self.pods
+                                .get(*key)
+                                .is_some_and(|pod| may_use(shape, pod) && pod.is_accepted_by(offer))
                         })
                     })
                     .min()?;

@@ -148,6 +148,9 @@ pub(super) fn configuration(view: &FunctionView) -> Value {
         "RevisionId": view.revision.to_string(), "State": "Active", "LastUpdateStatus": "Successful",
         "TracingConfig": { "Mode": "PassThrough" },
     });
+    if let Some(problem) = &view.problem {
+        fields["StateReason"] = json!(problem);
+    }
     if !definition.environment.is_empty() {
         fields["Environment"] = json!({ "Variables": definition.environment });
     }

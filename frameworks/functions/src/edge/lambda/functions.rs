@@ -6,7 +6,7 @@ use std::sync::Arc;
 use allotment_framework_sdk::runtime::Failure;
 use allotment_framework_sdk::security::Right;
 use axum::Json;
-use axum::extract::Query;
+use axum::extract::{Path, Query};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::StatusCode;
@@ -182,7 +182,19 @@ pub(super) async fn update_configuration(
     )))
 }
 
-pub(super) async fn delete(visit: Visit, Named(name): Named) -> Result<StatusCode, Error> {
+pub(super) async fn delete(
+    visit: Visit,
+    Named(name): Named,
+    Path(given): Path<String>,
+    Query(query): Query<BTreeMap<String, String>>,
+) -> Result<StatusCode, Error> {
+    // `Named` has rejected all other qualifiers. The message is AWS's.
+    if given.ends_with(":$LATEST") || query.contains_key("Qualifier") {
+        return Err(Failure::invalid(
+            "$LATEST version cannot be deleted without deleting the function.",
+        )
+        .into());
+    }
     visit.act(&name, Action::Remove).await?;
     Ok(StatusCode::NO_CONTENT)
 }
