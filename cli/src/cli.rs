@@ -10,7 +10,7 @@ use crate::context::{self, COMMON, Connection, Context};
 use crate::{
     access, app, completions, condor, demo, doctor, events, framework, frameworks, function, help,
     image, job, kubernetes, local, manual, map, network, node, output, pool, role, roles, run,
-    serve, setup, sim, stack, task, top, usage, why,
+    serve, setup, sim, stack, task, top, usage, volume, why,
 };
 
 /// The release, the commit if it is known, and the build profile.
@@ -88,6 +88,8 @@ enum Command {
     Network(network::Args),
     /// Manage the container images cached on nodes
     Image(image::Args),
+    /// List, back up, move and delete volumes
+    Volume(volume::Args),
     /// List and remove frameworks
     Framework(framework::Args),
     /// Inspect, attach to and kill the tasks of any framework
@@ -274,6 +276,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Pool(args) => pool::run(&ctx, args).boxed_local(),
         Command::Network(args) => network::run(&ctx, args).boxed_local(),
         Command::Image(args) => image::run(&ctx, args).boxed_local(),
+        Command::Volume(args) => volume::run(&ctx, args).boxed_local(),
         Command::Framework(args) => framework::run(&ctx, args).boxed_local(),
         Command::Task(args) => task::run(&ctx, args).boxed_local(),
         Command::Role(args) => role::run(&ctx, args).boxed_local(),

@@ -18,6 +18,15 @@ pub(crate) fn text(what: &str, file: &Path) -> Result<String, Failure> {
     Ok(text.into_owned())
 }
 
+/// A private file that can take the place of `file`.
+pub(crate) fn temporary_beside(file: &Path) -> anyhow::Result<tempfile::NamedTempFile> {
+    let directory = file.parent().filter(|it| !it.as_os_str().is_empty());
+    let created = tempfile::NamedTempFile::new_in(directory.unwrap_or_else(|| Path::new(".")));
+    created.map_err(|error| {
+        crate::roles::usage(format!("cannot write {}: {}", file.display(), error.kind()))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -34,6 +34,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "role",
             "framework",
             "image",
+            "volume",
             "top",
             "events",
             "usage",

@@ -59,6 +59,7 @@ mod task;
 mod top;
 mod usage;
 mod view;
+mod volume;
 mod why;
 
 use std::process::ExitCode;

@@ -3,6 +3,7 @@
 //! - `inputs`: files and lines as payloads. `results`: the output and the progress bar.
 
 mod inputs;
+mod pattern;
 mod results;
 
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use allotment_functions::archive::{self, Packer, enclosed};
 use allotment_functions::definition::{COMMAND_RUNTIME, Code, Definition};
 use allotment_functions::link::LinkError;
 use allotment_functions::map::Map;
+use allotment_functions::replacement;
 use allotment_functions::worker::MAP_DIRECTORY;
 use allotment_security::Credentials;
 use anyhow::Context as _;
@@ -39,7 +41,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Args {
     /// Take the files that match these patterns as inputs [default: the lines of stdin]
     #[arg(long, short, value_name = "PATTERN", num_args = 1..)]
-    input: Vec<String>,
+    input: Vec<PathBuf>,
     /// Call this deployed function, with its own settings
     #[arg(long, value_name = "NAME", value_parser = crate::function::name, group = "work", conflicts_with = "Settings")]
     function: Option<String>,
@@ -71,7 +73,7 @@ impl Args {
             .iter()
             .enumerate()
             .filter(|(at, word)| match at {
-                0 => word.contains('/') && !word.contains("{}"),
+                0 => word.contains('/') && !replacement::is_replaced(word),
                 _ => Path::new(word).is_file(),
             });
         let named = named
@@ -156,6 +158,15 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         return Err(usage(
             "a map cannot print YAML; use --output json for JSON lines",
         ));
+    }
+    if let Some(string) = args
+        .command
+        .iter()
+        .find_map(|word| replacement::unsupported(word))
+    {
+        return Err(usage(format!(
+            "the replacement string {string} is not supported; use {{}}, {{.}}, {{/}}, {{//}} or {{/.}}, or move that text into a script"
+        )));
     }
     let mode = match (args.command.is_empty(), args.shared) {
         (true, _) => Mode::Function,

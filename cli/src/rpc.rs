@@ -108,6 +108,15 @@ impl Peer {
 /// # Errors
 /// [`Failure::Usage`] when `url` is none, [`Failure::Unreachable`] when nobody answers.
 pub(crate) async fn connect(peer: Peer, url: &str) -> Result<Channel, Failure> {
+    connect_with_timeout(peer, url, ANSWER_TIMEOUT).await
+}
+
+/// As [`connect`], with a time limit for each response.
+pub(crate) async fn connect_with_timeout(
+    peer: Peer,
+    url: &str,
+    limit: Duration,
+) -> Result<Channel, Failure> {
     let no_address = |why: &str| {
         Failure::Usage(format!(
             "{url:?} is not a valid address ({why}); use http://host:port"
@@ -119,7 +128,7 @@ pub(crate) async fn connect(peer: Peer, url: &str) -> Result<Channel, Failure> {
         Some("http") | None => {}
         Some(scheme) => return Err(no_address(&format!("the scheme {scheme} is not supported"))),
     }
-    let endpoint = endpoint.timeout(ANSWER_TIMEOUT);
+    let endpoint = endpoint.timeout(limit);
     let credentials = Credentials::of_process();
     let credentials = credentials.map_err(|error| Failure::Usage(error.to_string()))?;
     let connected = credentials.connect(&endpoint, peer.kind()).await;

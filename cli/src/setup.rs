@@ -4,6 +4,8 @@
 //! first machine makes an authority, every role gets a certificate, and systemd starts the units. What
 //! was written can be read and changed: `/etc/allot/env` and the units themselves.
 
+mod environment;
+
 use std::fmt;
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::path::Path;
@@ -18,6 +20,7 @@ use allotment_proto::allot::{ChangeAccessRequest, MakeToken};
 use allotment_security::{Credentials, Invitation, Kind};
 use anyhow::Context as _;
 
+use self::environment::EnvironmentFile;
 use crate::context::base_url;
 use crate::credentials::ADMIN;
 use crate::exit::Failure;
@@ -156,13 +159,20 @@ fn plan(args: Args) -> anyhow::Result<Plan> {
         }
         join => join,
     };
+    let earlier = EnvironmentFile::read(ENVIRONMENT)?.hostname();
+    let has_joined = UNITS.iter().any(|unit| Path::new(&unit.key().0).exists());
+    if join.is_none() && has_joined && !Path::new(ADMIN).exists() {
+        let why = "this machine already belongs to a cluster; to add components, pass --join with a new token";
+        return Err(Failure::Usage(why.to_owned()).into());
+    }
+    let default_name = earlier.unwrap_or_else(hostname);
     let name = match args.name {
         Some(name) => name,
         None if asks => ask(
             "Name or address by which other machines reach this one",
-            &hostname(),
+            &default_name,
         )?,
-        None => hostname(),
+        None => default_name,
     };
     let names: Vec<&str> = UNITS.iter().map(|unit| unit.name()).collect();
     let (all, choices) = (names.join(","), names.join(", "));
@@ -220,7 +230,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
             if plan.roles.contains(&Unit::Master) {
                 all.push(format!("{}:{MASTER_PORT}", plan.name));
             }
-            write_environment(&plan, &all, "")?;
+            write_environment(&plan, &all, &[])?;
             for unit in &plan.roles {
                 start(*unit)?;
             }
@@ -231,7 +241,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if plan.join.is_none() {
         output::note(
             "you are the cluster's administrator; to add a machine, create a token with `allot \
-             token add master` and run `allot setup --join TOKEN` there; to add a user, run \
+             token add master --for 15m` and run `allot setup --join TOKEN` there; to add a user, run \
              `allot user add NAME`",
         );
     }
@@ -277,26 +287,10 @@ fn prepare(plan: &Plan) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn write_environment(plan: &Plan, masters: &[String], master_flags: &str) -> anyhow::Result<()> {
-    let mut masters = masters.to_vec();
-    masters.sort_unstable();
-    masters.dedup();
-    let name = &plan.name;
-    let mut text = format!(
-        "# Read by Allotment's systemd units. Run `systemctl restart` to apply changes.\n\
-         ALLOT_MASTER={}\n\
-         ALLOT_MASTER_FLAGS=\"--hostname={name} {master_flags}\"\n\
-         ALLOT_AGENT_FLAGS=\"--advertise={name}\"\n",
-        masters.join(",")
-    );
-    for shipped in &SHIPPED {
-        let (variable, port) = (
-            shipped.descriptor.name.to_uppercase(),
-            shipped.descriptor.port,
-        );
-        text += &format!("ALLOT_{variable}_FLAGS=\"--advertise=http://{name}:{port}\"\n");
-    }
-    std::fs::write(ENVIRONMENT, text).with_context(|| format!("cannot write {ENVIRONMENT}"))
+fn write_environment(plan: &Plan, masters: &[String], master_flags: &[&str]) -> anyhow::Result<()> {
+    let mut file = EnvironmentFile::read(ENVIRONMENT)?;
+    file.configure(&plan.name, masters, master_flags);
+    std::fs::write(ENVIRONMENT, file.text()).with_context(|| format!("cannot write {ENVIRONMENT}"))
 }
 
 /// The first machine: its master makes the authority, and everything else here is let in by it.
@@ -305,7 +299,7 @@ async fn begin(plan: &Plan, masters: &[String]) -> anyhow::Result<()> {
         let secret = allotment_security::authority::random_hex(32)?;
         write_secret(&secret)?;
     }
-    write_environment(plan, masters, "--secure")?;
+    write_environment(plan, masters, &["--secure"])?;
     start(Unit::Master)?;
     let begun = clock::now();
     let admin = loop {

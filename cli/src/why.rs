@@ -4,7 +4,7 @@
 //! framework, and `NAME/ID` by the framework of that name. Anything else goes to the master, and
 //! then to every framework.
 
-mod frameworks;
+pub(crate) mod frameworks;
 
 use std::process::ExitCode;
 

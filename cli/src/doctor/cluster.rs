@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use allotment_proto::allot::{AgentView, FrameworkView, HostReport, NetworkProblem, NetworkView};
+use allotment_proto::allot::{
+    AgentView, FrameworkView, HostReport, NetworkProblem, NetworkView, TokenView,
+};
 
 use super::facts::{Cluster, Probe, cause};
 use super::{Check, Finding, Status, host};
@@ -34,6 +36,7 @@ pub(super) fn check(cluster: &Cluster, now: u64) -> Vec<Finding> {
     findings.extend(if_known("agents", &cluster.agents, agents));
     findings.extend(network(&cluster.network));
     findings.extend(certificates(cluster, &reports, now));
+    findings.extend(cluster.tokens.iter().filter_map(open_token));
     findings.extend(reachability(&cluster.probes));
     findings.extend(clocks(&cluster.probes));
     if !reports.is_empty() {
@@ -162,7 +165,45 @@ fn agents(all: &[AgentView]) -> Vec<Finding> {
                 ),
             )
         });
-    check.or_ok(problems.collect(), format!("{} registered", all.len()))
+    // A responding agent with room on its disk has a reason only if a copy of it was rejected.
+    let is_healthy = |agent: &&AgentView| {
+        agent.state == "registered"
+            && !agent.suspect()
+            && agent.host.as_ref().is_none_or(|it| it.disk_full.is_none())
+    };
+    let copies = all.iter().filter(is_healthy).filter_map(|agent| {
+        let reason = agent.reason.as_deref()?;
+        let (cause, fix) = reason
+            .split_once("; ")
+            .unwrap_or((reason, "see `allot events`"));
+        Some(Check("agents", &format!("agent {}", agent.hostname)).found(
+            Status::Warning,
+            cause,
+            fix,
+        ))
+    });
+    check.or_ok(
+        problems.chain(copies).collect(),
+        format!("{} registered", all.len()),
+    )
+}
+
+/// A master's token gives full control of the cluster, so even one that is limited is listed.
+fn open_token(token: &TokenView) -> Option<Finding> {
+    let uses = match token.uses_left {
+        None => "any number of uses".to_owned(),
+        Some(n) if token.kind == "master" => format!("{n} more uses"),
+        Some(_) => return None,
+    };
+    let (id, until) = (&token.id, crate::output::clock(token.ends_at));
+    Some(Check("tokens", &format!("token {id}")).found(
+        Status::Warning,
+        format!(
+            "this {} token is valid for {uses}, until {until}",
+            token.kind
+        ),
+        format!("once the machines have joined, run `allot token rm {id}`"),
+    ))
 }
 
 fn network(view: &Result<NetworkView, String>) -> Vec<Finding> {

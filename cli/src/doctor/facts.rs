@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use allotment_proto::allot::{
-    AgentView, FrameworkView, HolderView, HostReport, ListFrameworksRequest, NetworkView,
+    AgentView, FrameworkView, HolderView, HostReport, ListFrameworksRequest, NetworkView, TokenView,
 };
 use allotment_security::Credentials;
 use futures_util::{StreamExt as _, stream};
@@ -43,6 +43,8 @@ pub(super) struct Cluster {
     pub(super) network: Result<NetworkView, String>,
     pub(super) is_secured: bool,
     pub(super) holders: Result<Vec<HolderView>, String>,
+    /// Empty unless the user is an administrator.
+    pub(super) tokens: Vec<TokenView>,
     pub(super) probes: Vec<Probe>,
 }
 
@@ -104,6 +106,7 @@ pub(super) async fn cluster(ctx: &Context) -> Result<Cluster, String> {
         network: Err(NO_LEADER.to_owned()),
         is_secured: Credentials::of_process().is_ok_and(Credentials::are_there),
         holders: Err(NO_LEADER.to_owned()),
+        tokens: Vec::new(),
         probes: Vec::new(),
     };
     if cluster.quorum.has_quorum {
@@ -114,6 +117,7 @@ pub(super) async fn cluster(ctx: &Context) -> Result<Cluster, String> {
         let access = access::list(ctx).await.map_err(text);
         // Without credentials, only an unsecured cluster responds.
         cluster.is_secured |= access.as_ref().map_or(true, |access| access.secured);
+        cluster.tokens = access.iter().flat_map(|it| it.tokens.clone()).collect();
         cluster.holders = access.map(|access| access.holders);
     }
     let probes = stream::iter(targets(&cluster)).map(probe);

@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::output::{self, Cell, Format, Row, Tone};
 
 /// The end of the command's help.
-pub(crate) const HELP: &str = "Checks quorum, frameworks, agents, the network, certificates, clocks, \
+pub(crate) const HELP: &str = "Checks quorum, frameworks, agents, the network, certificates, join tokens, clocks, \
 reachability, cgroups, firewall, MTU and disk space.\nExits with 1 if a check finds an error, and with 0 if there \
 are only warnings.\n\nExample:\n  allot doctor --output json";
 

@@ -196,6 +196,9 @@ pub(super) async fn run(ctx: &Context, api: &Api, args: Args) -> anyhow::Result<
             "output that matches {trigger} would call the function again; write it elsewhere"
         ));
     }
+    view.problem
+        .iter()
+        .for_each(|problem| output::note(problem));
     if ctx.output != Format::Table {
         return output::one(ctx.output, &view, &[]);
     }

@@ -38,6 +38,9 @@ pub(super) struct Run {
     /// Request this much memory for each job, in MiB or with K, M, G or T [default: 128]
     #[arg(long, value_name = "MIB", value_parser = submit::values::memory_mib)]
     mem: Option<u64>,
+    /// Request this many GPUs for each job [default: none]
+    #[arg(long, value_name = "N")]
+    gpus: Option<u32>,
     /// Submit this many identical jobs
     #[arg(long, default_value_t = 1, value_name = "N")]
     count: u32,
@@ -60,7 +63,7 @@ pub(super) struct Run {
     #[arg(long, short)]
     wait: bool,
     /// Program and its arguments; the program must be installed on the agent
-    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
+    #[arg(required = true, trailing_var_arg = true)]
     command: Vec<String>,
 }
 
@@ -115,6 +118,7 @@ pub(super) async fn run(ctx: &Context, args: Run) -> anyhow::Result<ExitCode> {
         initial_dir: Some(text(&folder)),
         cpus_milli: Some(cpus_milli),
         memory_mib: args.mem,
+        gpus: args.gpus.filter(|n| *n > 0),
         max_retries: args.max_retries,
         ..Default::default()
     };

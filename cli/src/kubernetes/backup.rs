@@ -8,14 +8,14 @@ use allotment_kubernetes::plane::backup;
 use anyhow::Context as _;
 
 use super::apps::{self, Apps};
-use super::{config, installation};
+use super::installation;
 use crate::context::Context;
 use crate::output;
 use crate::roles::usage;
 
 pub(super) async fn save(ctx: &Context, file: &Path) -> anyhow::Result<()> {
     let installation = installation(ctx).await?;
-    let mut out = BufWriter::new(config::temporary_beside(file)?);
+    let mut out = BufWriter::new(crate::files::temporary_beside(file)?);
     let n_keys = backup::save(&installation, &mut out).await?;
     let finish = || {
         let written = out
@@ -26,7 +26,7 @@ pub(super) async fn save(ctx: &Context, file: &Path) -> anyhow::Result<()> {
     };
     finish().with_context(|| format!("cannot write {}", file.display()))?;
     output::line(&format!(
-        "saved {n_keys} objects to {}; the data in volumes is not included",
+        "saved {n_keys} objects to {}; the data in volumes is not included, so save it with `allot volume export`",
         file.display()
     ))
 }

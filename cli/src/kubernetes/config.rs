@@ -1,16 +1,16 @@
 //! Kubeconfig files, and the token that a user's kubeconfig asks for.
 
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use allotment_kubernetes::{Login, NAME, plane};
 use allotment_security::{Credentials, private};
 use anyhow::Context as _;
 use hyper::Method;
 use serde_json::{Value, json};
-use tempfile::NamedTempFile;
 
 use crate::context::Context;
+use crate::files::temporary_beside;
 use crate::roles::usage;
 use crate::rpc::Peer;
 use crate::{discover, files, http, output};
@@ -27,14 +27,7 @@ pub(super) struct Target {
 pub(super) struct Kubeconfig {
     path: PathBuf,
     content: Value,
-    replacement: NamedTempFile,
-}
-
-/// A private file that can take the place of `file`.
-pub(super) fn temporary_beside(file: &Path) -> anyhow::Result<NamedTempFile> {
-    let directory = file.parent().filter(|it| !it.as_os_str().is_empty());
-    let created = NamedTempFile::new_in(directory.unwrap_or_else(|| Path::new(".")));
-    created.map_err(|error| usage(format!("cannot write {}: {}", file.display(), error.kind())))
+    replacement: tempfile::NamedTempFile,
 }
 
 impl Target {

@@ -1,27 +1,35 @@
 //! `allot kubernetes down`.
 
+use std::time::Duration;
+
 use allotment_kubernetes::NAME;
 use allotment_proto::allot::secrets_client::SecretsClient;
 use allotment_proto::allot::{
-    ListFrameworksRequest, RemoveFrameworkRequest, SecretPath, SetQuotaRequest,
+    ListFrameworksRequest, ListTasksRequest, RemoveFrameworkRequest, SecretPath, SetQuotaRequest,
 };
 
 use super::apps::{self, Apps};
 use super::installation;
 use crate::context::Context;
 use crate::output;
-use crate::roles::usage;
+use crate::roles::{duration, usage};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Also delete all Kubernetes objects and the control plane's keys; claims must be deleted first
+    /// Also delete all Kubernetes objects and the control plane's keys
     #[arg(long)]
     delete_data: bool,
+    /// Leave the claims' data on their nodes, for a later `restore`
+    #[arg(long, requires = "delete_data")]
+    keep_claims: bool,
+    /// Wait this long for the pods to exit
+    #[arg(long, value_parser = duration, default_value = "10m", value_name = "DURATION")]
+    timeout: Duration,
 }
 
 pub(super) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<()> {
     installation(ctx).await?;
-    if args.delete_data {
+    if args.delete_data && !args.keep_claims {
         check_no_volumes(ctx).await?;
     }
     let apps = Apps::find(ctx).await?;
@@ -43,6 +51,14 @@ pub(super) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<()> {
         };
         operator.remove_framework(request).await.map_err(refused)?;
     }
+    apps::wait(args.timeout, async || {
+        let listed = operator.list_tasks(ListTasksRequest::default()).await;
+        let mut tasks = listed.map_err(refused)?.into_inner().tasks.into_iter();
+        let left =
+            tasks.find(|task| task.framework_name == NAME && task.state != "TASK_UNREACHABLE");
+        Ok(left.map(|task| format!("the container {} has not exited yet", task.name)))
+    })
+    .await?;
     let no_quota = SetQuotaRequest {
         role: NAME.to_owned(),
         ..Default::default()
@@ -77,7 +93,7 @@ async fn check_no_volumes(ctx: &Context) -> anyhow::Result<()> {
     match disks.filter(|disk| disk.lot().contains("pvc-")).count() {
         0 => Ok(()),
         n => Err(usage(format!(
-            "agents still hold the volumes of claims ({n}); while Kubernetes is up, delete their pods and run `kubectl delete pvc --all --all-namespaces`"
+            "agents still hold the volumes of claims ({n}); pass --keep-claims to keep their data for a restore. To destroy that data permanently instead, delete the claims with kubectl; `allot kubernetes backup` does not contain it"
         ))),
     }
 }

@@ -139,7 +139,7 @@ async fn settings(ctx: &Context, args: &Args, before: Option<&Plane>) -> anyhow:
         .filter(|(given, kept)| given != kept)
     {
         return Err(usage(format!(
-            "--service-range cannot change from {kept} to {given}; start again after `allot kubernetes down --delete-data`"
+            "--service-range cannot change from {kept} to {given}; start again after `allot kubernetes down --delete-data`, which destroys all Kubernetes objects"
         )));
     }
     let allot = match (&args.allot, before) {
@@ -183,11 +183,21 @@ async fn choose_agent(
     {
         if !is_named(kept) {
             return Err(usage(format!(
-                "the control plane is on node {}; to move it, run `allot kubernetes backup`, `down --delete-data`, `up` and `restore`",
+                "the control plane is on node {}; to move it, run `allot kubernetes backup FILE`, `down --delete-data --keep-claims`, `up --node NODE` and `restore FILE`. That restarts all pods, destroys the objects that are newer than the backup, and keeps the data of claims",
                 kept.hostname
             )));
         }
         return Ok(kept.clone());
+    }
+    for app in ["etcd", "framework"].map(|app| format!("/{NAME}/{app}")) {
+        if let Some(before) = before
+            && crate::volume::is_missing(ctx, &app).await?
+        {
+            return Err(usage(format!(
+                "node {}, which has all Kubernetes objects, has left the cluster; if it is lost, abandon its data with `allot volume rm {app} --force`, and then run `up` and `restore`",
+                before.hostname
+            )));
+        }
     }
     let is_suited = |agent: &AgentView| {
         let value = |name: &str| {

@@ -109,27 +109,6 @@ impl Mode {
     }
 }
 
-/// The matches in alphabetical order. A name that the shell has expanded is not expanded again.
-fn expand(pattern: &str) -> anyhow::Result<Vec<PathBuf>> {
-    if Path::new(pattern).exists() {
-        return Ok(vec![pattern.into()]);
-    }
-    let matches = glob::glob(pattern).with_context(|| format!("invalid pattern {pattern:?}"))?;
-    let mut paths = matches.collect::<Result<Vec<_>, _>>()?;
-    // As in a shell. The library's own option panics on names that are not UTF-8.
-    let n_hidden = |path: &Path| {
-        path.iter()
-            .filter(|it| it.len() > 1 && it.as_bytes().starts_with(b"."))
-            .count()
-    };
-    paths.retain(|path| n_hidden(path) <= n_hidden(Path::new(pattern)));
-    ensure!(
-        !paths.is_empty(),
-        "no file matches {pattern:?}; check --input"
-    );
-    Ok(paths)
-}
-
 fn json(text: &[u8], label: &Label) -> anyhow::Result<Bytes> {
     let text =
         str::from_utf8(text).map_err(|_| anyhow!("{label} is not UTF-8; save it as UTF-8"))?;
@@ -141,7 +120,7 @@ fn json(text: &[u8], label: &Label) -> anyhow::Result<Bytes> {
 
 impl Inputs {
     /// Lists and checks the files before anything runs.
-    pub(super) fn find(patterns: &[String], mode: Mode) -> anyhow::Result<Self> {
+    pub(super) fn find(patterns: &[PathBuf], mode: Mode) -> anyhow::Result<Self> {
         if patterns.is_empty() {
             ensure!(
                 !io::stdin().is_terminal(),
@@ -155,7 +134,7 @@ impl Inputs {
         }
         let mut files = Vec::new();
         for pattern in patterns {
-            files.extend(expand(pattern)?);
+            files.extend(super::pattern::expand(pattern)?);
         }
         files.iter().try_for_each(|path| mode.check(path))?;
         let count = (!files.iter().any(|path| mode.splits(path))).then_some(files.len() as u64);

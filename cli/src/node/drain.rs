@@ -32,8 +32,10 @@ pub(super) struct Args {
 
 /// Starts the drain, and returns the node's latest state.
 pub(super) async fn run(ctx: &Context, args: Args) -> anyhow::Result<AgentView> {
+    let node = super::find(ctx, &args.node).await?;
+    crate::volume::warn_of_data(ctx, &node).await;
     let request = SetAgentRequest {
-        agent: super::find(ctx, &args.node).await?.id,
+        agent: node.id,
         activity: Activity::Drained.into(),
         grace_seconds: args.grace.map(|grace| grace.as_secs_f64()),
         deadline_seconds: (!args.immediate).then_some(args.deadline.as_secs_f64()),

@@ -68,7 +68,8 @@ pub(crate) struct Args {
     /// Limit each task to this many processes and threads [default: 4096]
     #[arg(long, value_name = "N")]
     pids_max: Option<u64>,
-    /// Run every task as the agent's own user, ignoring the task's user
+    /// Run every task as the agent's own user, ignoring the task's user. Otherwise a secured agent
+    /// without root refuses the tasks of other users
     #[arg(long)]
     no_switch_user: bool,
     /// Keep the sandbox of a finished task for at most this long [default: 1 week]

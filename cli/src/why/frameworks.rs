@@ -20,15 +20,16 @@ const PARALLEL: usize = 32;
 const LISTED_MAX: usize = 10;
 
 /// A framework with a URL.
-pub(super) struct Serving {
+#[derive(Debug, Clone)]
+pub(crate) struct Serving {
     pub(super) id: String,
-    pub(super) name: String,
-    url: String,
-    is_connected: bool,
+    pub(crate) name: String,
+    pub(crate) url: String,
+    pub(crate) is_connected: bool,
 }
 
 /// All frameworks with a URL, the connected ones first.
-pub(super) async fn list(ctx: &Context) -> anyhow::Result<Vec<Serving>> {
+pub(crate) async fn list(ctx: &Context) -> anyhow::Result<Vec<Serving>> {
     let listed = ctx
         .operator()
         .await?

@@ -1,0 +1,322 @@
+//! The agents' volumes, joined with the frameworks' claims.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use allotment_framework_sdk::runtime::volumes::{PATH, VolumeClaim, VolumeClaims, VolumeRequest};
+use allotment_proto::allot::{AgentView, VolumeRef, VolumeSeal, VolumeStatus};
+use allotment_types::Fixed;
+use anyhow::{Context as _, bail};
+use futures_util::{StreamExt as _, stream};
+use hyper::Method;
+use serde::Serialize;
+use tokio::time::timeout;
+
+use super::Selector;
+use super::node::Node;
+use crate::context::Context;
+use crate::exit::Failure;
+use crate::http;
+use crate::roles::usage;
+use crate::rpc::Peer;
+use crate::why::frameworks::{self, Serving};
+
+const REQUESTS_AT_ONCE: usize = 64;
+const FRAMEWORK_TIMEOUT: Duration = Duration::from_secs(5);
+const AGENT_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Kind {
+    #[default]
+    Persistent,
+    Named,
+    External,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum State {
+    InUse,
+    Unused,
+    Leaving,
+    Incomplete,
+    /// Its agent does not respond.
+    Unreachable,
+    /// Its agent has left the cluster, or does not have it.
+    #[default]
+    Missing,
+}
+
+/// A volume on one agent.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(super) struct Volume {
+    pub(super) id: String,
+    pub(super) kind: Kind,
+    pub(super) state: State,
+    pub(super) owner: Option<String>,
+    pub(super) framework: Option<String>,
+    /// The framework that created it has responded, and does not claim it.
+    pub(super) is_orphan: bool,
+    pub(super) role: Option<String>,
+    pub(super) size_mib: Option<f64>,
+    pub(super) used_mib: Option<f64>,
+    /// The agent's host name, or its id if it has left.
+    pub(super) node: String,
+    pub(super) agent_id: String,
+    pub(super) path: Option<String>,
+    pub(super) tasks: Vec<String>,
+    #[serde(skip)]
+    pub(super) data: Option<VolumeRef>,
+    /// With the URLs of their frameworks.
+    #[serde(skip)]
+    pub(super) claims: Vec<(String, VolumeClaim)>,
+}
+
+impl Volume {
+    fn on(agent: &AgentView, status: VolumeStatus) -> Self {
+        let (data, resources) = (&status.volume, status.volume.resources());
+        let role = resources.volumes().find_map(|(lot, _)| lot.reserved_for());
+        let mib = |bytes: u64| Fixed::from_thousandths(bytes / 1024 * 1000 / 1024).as_f64();
+        Self {
+            id: data.id().to_owned(),
+            kind: match (&data.persistent, &data.named) {
+                (Some(_), _) => Kind::Persistent,
+                (_, Some(_)) => Kind::Named,
+                _ => Kind::External,
+            },
+            state: match status.seal() {
+                VolumeSeal::None if status.holders.is_empty() => State::Unused,
+                VolumeSeal::None => State::InUse,
+                VolumeSeal::Leaving => State::Leaving,
+                _ => State::Incomplete,
+            },
+            owner: (data.named().split_once('/')).map(|(uid, _)| format!("uid {uid}")),
+            role: role.map(ToString::to_string),
+            size_mib: role.map(|_| resources.disk().as_f64()),
+            used_mib: status.used_bytes.map(mib),
+            node: agent.hostname.clone(),
+            agent_id: agent.id.clone(),
+            path: status.path,
+            tasks: status.holders,
+            data: Some(status.volume),
+            ..Self::default()
+        }
+    }
+
+    /// The reference for its agent, or why its files cannot be reached.
+    pub(super) fn files(&self) -> anyhow::Result<&VolumeRef> {
+        let (id, node) = (&self.id, &self.node);
+        match (&self.data, self.state) {
+            _ if self.kind == Kind::External => Err(usage(format!(
+                "{id} is an external volume, which follows its task; use its plugin's tools to copy or delete it"
+            ))),
+            (Some(data), _) => Ok(data),
+            (None, State::Unreachable) => bail!(
+                "node {node}, which has the volume {id}, does not respond; bring it back, or run `allot node remove {node}` if it is lost"
+            ),
+            (None, _) => bail!(
+                "the volume {id} is missing from node {node}; start that node's agent, restore the data with `allot volume import --to NODE`, or abandon it with `allot volume rm --force`"
+            ),
+        }
+    }
+
+    /// Tells its framework, if it has one, that the data is on `agent`, or abandoned.
+    pub(super) async fn reassign(
+        &self,
+        agent: Option<&AgentView>,
+        dry_run: bool,
+    ) -> anyhow::Result<()> {
+        for (url, claim) in &self.claims {
+            let request = VolumeRequest::new(
+                claim.instance.clone(),
+                agent.map(|it| it.id.clone()),
+                dry_run,
+            );
+            let (url, body) = (format!("{url}{PATH}"), serde_json::to_vec(&request)?.into());
+            http::request(Peer::Framework, Method::POST, &url, Some(body))
+                .await?
+                .ok()?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Inventory {
+    pub(super) volumes: Vec<Volume>,
+    /// A sentence for each agent that did not respond.
+    pub(super) gaps: Vec<String>,
+    agents: Vec<AgentView>,
+}
+
+async fn claims_of(framework: Serving) -> Option<(Serving, VolumeClaims)> {
+    let url = format!("{}{PATH}", framework.url);
+    let request = http::request(Peer::Framework, Method::GET, &url, None);
+    let reply = timeout(FRAMEWORK_TIMEOUT, request).await.ok()?;
+    let claims = reply.and_then(|reply| reply.ok()?.json()).ok()?;
+    Some((framework, claims))
+}
+
+async fn volumes_of(agent: &AgentView, measure: bool) -> anyhow::Result<Vec<VolumeStatus>> {
+    anyhow::ensure!(agent.state == "registered", "it is {}", agent.state);
+    let listed = async { Node::connect(agent).await?.list(measure).await };
+    Ok(timeout(AGENT_TIMEOUT, listed)
+        .await
+        .context("it does not respond")??
+        .volumes)
+}
+
+impl Inventory {
+    /// Lists the volumes of all agents, or of the agent `only`.
+    pub(super) async fn gather(
+        ctx: &Context,
+        only: Option<&str>,
+        measure: bool,
+    ) -> anyhow::Result<Self> {
+        let is_wanted = |agent: &str| only.is_none_or(|only| only == agent);
+        let mut agents = crate::node::agents(ctx).await?;
+        agents.retain(|agent| is_wanted(&agent.id));
+        // Agents come first: a framework stores its claim before it creates a volume, so a new
+        // volume never looks like an orphan.
+        let listings = stream::iter(&agents).map(|agent| volumes_of(agent, measure));
+        let listings: Vec<_> = listings.buffered(REQUESTS_AT_ONCE).collect().await;
+        let (mut volumes, mut gaps, mut silent) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
+        for (agent, listing) in agents.iter().zip(listings) {
+            let listed = listing.unwrap_or_else(|error| {
+                gaps.push(format!(
+                    "cannot list the volumes of node {}: {error}",
+                    agent.hostname
+                ));
+                silent.insert(&agent.id);
+                Vec::new()
+            });
+            for volume in listed.into_iter().map(|status| Volume::on(agent, status)) {
+                // Ids are unique only within a role.
+                let key = (volume.id.clone(), agent.id.clone());
+                volumes.entry(key).or_insert_with(Vec::new).push(volume);
+            }
+        }
+        let hostnames: BTreeMap<_, _> = agents.iter().map(|it| (&it.id, &it.hostname)).collect();
+        let connected = frameworks::list(ctx)
+            .await?
+            .into_iter()
+            .filter(|it| it.is_connected);
+        let responses: Vec<_> = stream::iter(connected)
+            .map(claims_of)
+            .buffered(REQUESTS_AT_ONCE)
+            .collect()
+            .await;
+        let mut prefixes = Vec::new();
+        for (framework, response) in responses.into_iter().flatten() {
+            for claim in response
+                .claims
+                .into_iter()
+                .filter(|it| is_wanted(&it.agent))
+            {
+                let absent = || {
+                    vec![Volume {
+                        id: claim.id.clone(),
+                        state: if silent.contains(&claim.agent) {
+                            State::Unreachable
+                        } else {
+                            State::Missing
+                        },
+                        role: Some(claim.role.clone()),
+                        size_mib: Some(claim.size_mib),
+                        node: hostnames
+                            .get(&claim.agent)
+                            .copied()
+                            .unwrap_or(&claim.agent)
+                            .clone(),
+                        agent_id: claim.agent.clone(),
+                        ..Volume::default()
+                    }]
+                };
+                for volume in volumes
+                    .entry((claim.id.clone(), claim.agent.clone()))
+                    .or_insert_with(absent)
+                {
+                    (volume.owner, volume.framework) =
+                        (Some(claim.owner.clone()), Some(framework.name.clone()));
+                    volume.claims.push((framework.url.clone(), claim.clone()));
+                }
+            }
+            prefixes.push(response.id_prefix);
+        }
+        let mut volumes: Vec<Volume> = volumes.into_values().flatten().collect();
+        for volume in volumes.iter_mut().filter(|it| it.kind == Kind::Persistent) {
+            volume.is_orphan =
+                volume.claims.is_empty() && prefixes.iter().any(|it| volume.id.starts_with(it));
+        }
+        volumes.sort_by(|a, b| a.owner.cmp(&b.owner));
+        Ok(Self {
+            volumes,
+            gaps,
+            agents,
+        })
+    }
+
+    pub(super) fn select(&self, selector: &Selector) -> Result<&Volume, Failure> {
+        let (asked, node) = (&selector.volume, selector.node.as_ref());
+        let there = self
+            .volumes
+            .iter()
+            .filter(|it| node.is_none_or(|node| [&it.node, &it.agent_id].contains(&node)));
+        let is_owner = |owner: &String| owner == asked || owner.strip_prefix('/') == Some(asked);
+        let is_named = |it: &&Volume| it.id == *asked || it.owner.as_ref().is_some_and(is_owner);
+        let mut found: Vec<&Volume> = there.clone().filter(is_named).collect();
+        // A short name, such as `db`, occurs in some random id.
+        if found.is_empty() && asked.len() >= 8 {
+            found.extend(there.filter(|it| it.id.contains(asked)));
+        }
+        match found[..] {
+            [] => Err(Failure::NotFound(format!(
+                "volume {asked:?} not found; see `allot volume list`"
+            ))),
+            [one] if one.claims.len() > 1 => Err(Failure::Usage(format!(
+                "the frameworks at {} and {} both claim the volume {}; remove the wrong one",
+                one.claims[0].0, one.claims[1].0, one.id
+            ))),
+            [one] => Ok(one),
+            [a, b, ..] => Err(Failure::Usage(format!(
+                "{asked:?} matches {} volumes, such as {} on {} and {} on {}; use the id, or add --node",
+                found.len(),
+                a.id,
+                a.node,
+                b.id,
+                b.node
+            ))),
+        }
+    }
+
+    /// All volumes of the instance that `volume` belongs to.
+    pub(super) fn with_siblings<'a>(&'a self, volume: &'a Volume) -> Vec<&'a Volume> {
+        let instance = |it: &'a Volume| match &it.claims[..] {
+            [(url, claim)] => Some((url, &claim.instance, &claim.agent)),
+            _ => None,
+        };
+        match instance(volume) {
+            None => vec![volume],
+            own => self
+                .volumes
+                .iter()
+                .filter(|it| instance(it) == own)
+                .collect(),
+        }
+    }
+
+    /// The volume with the same id and role on another agent.
+    pub(super) fn copy_on(&self, agent: &AgentView, of: &Volume) -> Option<&Volume> {
+        let mut stored = self.volumes.iter().filter(|it| it.data.is_some());
+        stored.find(|it| it.agent_id == agent.id && it.id == of.id && it.role == of.role)
+    }
+
+    /// Connects to a node, given by id or host name.
+    pub(super) async fn node(&self, name: &str) -> anyhow::Result<Node> {
+        Node::connect(crate::view::pick("node", name, &self.agents, |it| {
+            (&it.id, &it.hostname)
+        })?)
+        .await
+    }
+}

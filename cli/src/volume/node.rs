@@ -1,0 +1,263 @@
+//! The operations on one agent's volumes. Persistent ones are created and destroyed by the master.
+
+use std::time::Duration;
+
+use allotment_proto::allot::volumes_client::VolumesClient;
+use allotment_proto::allot::{
+    AgentView, ImportVolumeRequest, ListVolumesRequest, ListVolumesResponse, ReserveRequest,
+    SealVolumeRequest, VolumeRef, VolumeSeal,
+};
+use allotment_proto::convert::{resources_from_wire, resources_to_wire};
+use allotment_proto::mesos::{
+    self,
+    master::{Call, call},
+};
+use allotment_types::resources::{DiskSource, ReservationKind};
+use allotment_types::{Lot, Name, Resources};
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use futures_util::stream::LocalBoxStream;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use hyper::Method;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+
+use crate::context::Context;
+use crate::http;
+use crate::rpc::{self, Peer};
+
+/// An import responds only at its end. Keep-alive pings detect a dead agent.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
+const POLL: Duration = Duration::from_millis(100);
+const POLLS_MAX: u32 = 300;
+
+/// An archive in pieces.
+pub(super) type Chunks<'a> = LocalBoxStream<'a, anyhow::Result<Bytes>>;
+
+#[derive(Debug)]
+pub(super) struct Node {
+    pub(super) agent: AgentView,
+    channel: Channel,
+}
+
+impl Node {
+    pub(super) async fn connect(agent: &AgentView) -> anyhow::Result<Self> {
+        let channel = rpc::connect_with_timeout(Peer::Agent, &agent.url, TRANSFER_TIMEOUT).await?;
+        Ok(Self {
+            agent: agent.clone(),
+            channel,
+        })
+    }
+
+    fn client(&self) -> VolumesClient<Channel> {
+        VolumesClient::new(self.channel.clone())
+    }
+
+    fn refused(&self, status: &tonic::Status) -> anyhow::Error {
+        if status.code() == tonic::Code::Unimplemented {
+            return anyhow::anyhow!(
+                "the agent of {} is too old for `allot volume`; upgrade it",
+                self.agent.hostname
+            );
+        }
+        rpc::refused(Peer::Agent, &self.agent.url, status)
+    }
+
+    pub(super) async fn list(&self, measure: bool) -> anyhow::Result<ListVolumesResponse> {
+        let mut request = ListVolumesRequest::default();
+        request.measure = Some(measure);
+        let response = self.client().list(request).await;
+        Ok(response.map_err(|it| self.refused(&it))?.into_inner())
+    }
+
+    pub(super) async fn seal(&self, volume: &VolumeRef, seal: VolumeSeal) -> anyhow::Result<()> {
+        let mut request = SealVolumeRequest::default();
+        (request.volume, request.seal) = (volume.clone(), seal.into());
+        let response = self.client().seal(request).await;
+        response.map(drop).map_err(|it| self.refused(&it))
+    }
+
+    pub(super) async fn export(&self, volume: &VolumeRef) -> anyhow::Result<Chunks<'_>> {
+        let response = self.client().export(volume.clone()).await;
+        let chunks = response.map_err(|it| self.refused(&it))?.into_inner();
+        Ok(chunks
+            .map_ok(|it| it.data)
+            .map_err(|it| self.refused(&it))
+            .boxed_local())
+    }
+
+    pub(super) async fn import(
+        &self,
+        volume: &VolumeRef,
+        replace: bool,
+        mut chunks: Chunks<'_>,
+    ) -> anyhow::Result<()> {
+        let (messages, queue) = mpsc::channel(4);
+        let send = async move {
+            let mut message = ImportVolumeRequest::default();
+            (message.volume, message.replace) = (Some(volume.clone()), Some(replace));
+            while messages.send(std::mem::take(&mut message)).await.is_ok() {
+                message.data = chunks.try_next().await?;
+                if message.data.is_none() {
+                    break;
+                }
+            }
+            anyhow::Ok(())
+        };
+        let mut client = self.client();
+        let mut call = std::pin::pin!(client.import(ReceiverStream::new(queue)));
+        let (sent, response) = tokio::select! {
+            // After a read error, the agent finds the archive truncated and discards it.
+            sent = send => (sent, call.await),
+            response = &mut call => (Ok(()), response),
+        };
+        sent?;
+        response.map(drop).map_err(|it| self.refused(&it))
+    }
+
+    /// Creates a volume like `model`. No task can use it until an import has finished.
+    pub(super) async fn create(
+        &self,
+        ctx: &Context,
+        model: &VolumeRef,
+    ) -> anyhow::Result<VolumeRef> {
+        if model.persistent.is_none() {
+            self.seal(model, VolumeSeal::Incomplete).await?;
+            return Ok(model.clone());
+        }
+        let (model, host) = (model.resources(), &self.agent.hostname);
+        let disks = resources_from_wire(&self.list(false).await?.disks)?;
+        let placed = place(&model, &disks).with_context(|| {
+            format!("node {host} has no free disk for {model}; choose another node")
+        })?;
+        let volume = VolumeRef::of_persistent(&placed);
+        self.seal(&volume, VolumeSeal::Incomplete).await?;
+        let mut operator = ctx.operator().await?;
+        let reservation = self.reservation(&placed);
+        if let Some(request) = reservation.clone() {
+            operator
+                .reserve(request)
+                .await
+                .map_err(|it| ctx.refused(&it))?;
+        }
+        if let Err(error) = self.convert(ctx, call::Type::CreateVolumes, &volume).await {
+            if let Some(request) = reservation {
+                let _best_effort = operator.unreserve(request).await;
+            }
+            return Err(error);
+        }
+        self.wait_for(&volume, true).await?;
+        Ok(volume)
+    }
+
+    /// Deletes a volume's data, and releases its disk.
+    pub(super) async fn destroy(&self, ctx: &Context, volume: &VolumeRef) -> anyhow::Result<()> {
+        if volume.persistent.is_none() {
+            let response = self.client().remove(volume.clone()).await;
+            return response.map(drop).map_err(|it| self.refused(&it));
+        }
+        if let Err(error) = self.convert(ctx, call::Type::DestroyVolumes, volume).await {
+            // The framework also destroys a volume that it has abandoned.
+            return self.wait_for(volume, false).await.or(Err(error));
+        }
+        if let Some(request) = self.reservation(&volume.resources()) {
+            let released = ctx.operator().await?.unreserve(request).await;
+            released.map_err(|it| ctx.refused(&it)).context("the volume is destroyed, but its disk is still reserved; run `allot node unreserve`")?;
+        }
+        self.wait_for(volume, false).await
+    }
+
+    /// The dynamic reservation under a volume.
+    fn reservation(&self, volume: &Resources) -> Option<ReserveRequest> {
+        let disk = volume
+            .relotted(Lot::without_volume)
+            .filter(|_, lot| is_dynamic(lot));
+        (!disk.is_empty()).then(|| ReserveRequest {
+            agent: self.agent.id.clone(),
+            resources: resources_to_wire(&disk, None),
+        })
+    }
+
+    async fn convert(
+        &self,
+        ctx: &Context,
+        kind: call::Type,
+        volume: &VolumeRef,
+    ) -> anyhow::Result<()> {
+        let agent_id = mesos::AgentId {
+            value: self.agent.id.clone(),
+        };
+        let (mut call, volumes) = (Call::default(), Vec::from_iter(volume.persistent.clone()));
+        call.set_type(kind);
+        if kind == call::Type::CreateVolumes {
+            call.create_volumes = Some(call::CreateVolumes { agent_id, volumes });
+        } else {
+            call.destroy_volumes = Some(call::DestroyVolumes { agent_id, volumes });
+        }
+        let url = rpc::find_leader(&ctx.masters).await?.url + "/api/v1";
+        let body = allotment_proto::json::encode(&call).into();
+        http::request(Peer::Master, Method::POST, &url, Some(body))
+            .await?
+            .ok()
+            .map(drop)
+    }
+
+    /// Waits until the agent has applied the master's change.
+    async fn wait_for(&self, volume: &VolumeRef, exists: bool) -> anyhow::Result<()> {
+        for _ in 0..POLLS_MAX {
+            let listed = self.list(false).await?.volumes;
+            if listed
+                .iter()
+                .any(|it| it.volume.resources() == volume.resources())
+                == exists
+            {
+                return Ok(());
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        bail!(
+            "node {} has not applied the change to {}; check its agent's log",
+            self.agent.hostname,
+            volume.id()
+        )
+    }
+}
+
+fn is_dynamic(lot: &Lot) -> bool {
+    (lot.reservations().last()).is_some_and(|it| it.kind == ReservationKind::Dynamic)
+}
+
+/// The volume on the smallest of `disks` that has its type and size, and is open to its role.
+fn place(volume: &Resources, disks: &Resources) -> Option<Resources> {
+    let (old, persistence) = volume.volumes().next()?;
+    let role = old.reserved_for()?;
+    let kind = |lot: &Lot| lot.disk_source().map(DiskSource::kind);
+    let sizes = disks
+        .iter()
+        .map(|(_, lot, _)| (disks.filter(|_, it| it == lot).disk(), lot));
+    let (whole, lot) = sizes
+        .filter(|(size, lot)| *size >= volume.disk() && kind(lot) == kind(old))
+        .filter(|(_, lot)| !is_dynamic(lot) && lot.reserved_for().is_none_or(|it| it == role))
+        .min()?;
+    let size = if lot.is_unchoppable() {
+        whole
+    } else {
+        volume.disk()
+    };
+    let mut disk = Resources::EMPTY
+        .with_scalar(Name::DISK, size)
+        .relotted(|_| lot.clone());
+    if lot.reserved_for().is_none() {
+        // A framework may recognise its reservation by its principal and labels.
+        let mut reservation = old.reservations().last()?.clone();
+        reservation.kind = ReservationKind::Dynamic;
+        disk = disk.relotted(|lot| lot.with(|info| info.reservations = vec![reservation.clone()]));
+    }
+    let new = disk.as_volume(
+        &persistence.id,
+        &persistence.container_path,
+        persistence.principal.as_deref(),
+    );
+    Some(new.relotted(|lot| lot.with(|info| info.shared = old.is_shared())))
+}

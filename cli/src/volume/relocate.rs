@@ -1,0 +1,168 @@
+//! `allot volume move` and `rm`.
+//!
+//! A move seals the source, copies it, tells the owner, and only then destroys the source. Wherever
+//! it is interrupted, a complete copy exists, and tasks can start on at most one.
+
+use allotment_proto::allot::{VolumeRef, VolumeSeal};
+use anyhow::{Context as _, bail};
+
+use super::inventory::{Inventory, Kind, State, Volume};
+use super::node::Node;
+use super::{Selector, report};
+use crate::context::Context;
+use crate::roles::usage;
+
+fn ids<'a>(volumes: &[&'a Volume]) -> Vec<&'a str> {
+    volumes.iter().map(|it| it.id.as_str()).collect()
+}
+
+pub(super) async fn move_to(ctx: &Context, selector: &Selector, to: &str) -> anyhow::Result<()> {
+    let all = Inventory::gather(ctx, None, false).await?;
+    let (volume, target) = (all.select(selector)?, all.node(to).await?);
+    let (volumes, host) = (all.with_siblings(volume), &target.agent.hostname);
+    if volume.agent_id == target.agent.id {
+        volume.files()?;
+        for it in volumes
+            .iter()
+            .filter(|it| ![State::InUse, State::Unused].contains(&it.state))
+        {
+            target.seal(it.files()?, VolumeSeal::None).await?;
+        }
+        return report(ctx, "kept", &ids(&volumes), host);
+    }
+    check_owner_is_known(volume)?;
+    volume.reassign(Some(&target.agent), true).await?;
+    // A machine that left the cluster returns as a new agent, with its volumes.
+    let has_returned = |it: &&Volume| {
+        let copy = all.copy_on(&target.agent, it);
+        it.state == State::Missing && copy.is_some_and(|copy| copy.state == State::Unused)
+    };
+    if volumes.iter().all(has_returned) {
+        volume.reassign(Some(&target.agent), false).await?;
+        return report(ctx, "adopted", &ids(&volumes), host);
+    }
+    let originals = volumes
+        .iter()
+        .map(|it| it.files())
+        .collect::<anyhow::Result<Vec<_>>>()?;
+    for copy in volumes
+        .iter()
+        .filter_map(|it| all.copy_on(&target.agent, it))
+    {
+        if copy.state != State::Incomplete {
+            bail!(
+                "node {host} already has a volume {0}; if you do not need that data, destroy it with `allot volume rm '{0}' --node {host}`",
+                copy.id
+            );
+        }
+        target.destroy(ctx, copy.files()?).await?;
+    }
+    let source = all.node(&volume.agent_id).await?;
+    copy(ctx, &originals, &source, &target).await?;
+    let unfinished = || {
+        format!(
+            "the data is now on both {} and {host}; `allot volume list` shows the orphan, which you can remove",
+            volume.node
+        )
+    };
+    volume
+        .reassign(Some(&target.agent), false)
+        .await
+        .with_context(unfinished)?;
+    for original in originals {
+        source
+            .destroy(ctx, original)
+            .await
+            .with_context(unfinished)?;
+    }
+    report(ctx, "moved", &ids(&volumes), host)
+}
+
+/// A framework that is down would go on looking for the volume on the old node.
+fn check_owner_is_known(volume: &Volume) -> anyhow::Result<()> {
+    if volume.kind == Kind::Persistent && volume.claims.is_empty() && !volume.is_orphan {
+        bail!(
+            "no running framework claims {}, so none would follow it; start its framework, or use `allot volume export` and `import`",
+            volume.id
+        );
+    }
+    Ok(())
+}
+
+/// Leaves the originals sealed. After an error, it undoes as much as it can.
+async fn copy(
+    ctx: &Context,
+    originals: &[&VolumeRef],
+    source: &Node,
+    target: &Node,
+) -> anyhow::Result<()> {
+    let (mut sealed, mut copies) = (Vec::new(), Vec::new());
+    let copied = async {
+        for original in originals {
+            source.seal(original, VolumeSeal::Leaving).await?;
+            sealed.push(original);
+            let copy = target.create(ctx, original).await?;
+            copies.push(copy.clone());
+            target
+                .import(&copy, false, source.export(original).await?)
+                .await?;
+        }
+        anyhow::Ok(())
+    };
+    let Err(error) = copied.await else {
+        return Ok(());
+    };
+    let mut is_undone = true;
+    for copy in &copies {
+        is_undone &= target.destroy(ctx, copy).await.is_ok();
+    }
+    for original in sealed {
+        is_undone &= source.seal(original, VolumeSeal::None).await.is_ok();
+    }
+    let host = &source.agent.hostname;
+    Err(if is_undone {
+        error
+    } else {
+        error.context(format!(
+            "the data is intact on {host}; run the move again, or cancel it with `--to {host}`"
+        ))
+    })
+}
+
+pub(super) async fn remove(ctx: &Context, selector: &Selector, force: bool) -> anyhow::Result<()> {
+    let all = Inventory::gather(ctx, None, false).await?;
+    let volume = all.select(selector)?;
+    let volumes = all.with_siblings(volume);
+    // The orphan of an owner whose own volume is out of reach may be the last copy.
+    let wanting = all
+        .volumes
+        .iter()
+        .find(|it| it.id == volume.id && it.data.is_none());
+    if volume.kind == Kind::Persistent && (!volume.is_orphan || wanting.is_some()) && !force {
+        let owner = wanting
+            .unwrap_or(volume)
+            .owner
+            .as_deref()
+            .unwrap_or("an unknown framework");
+        return Err(usage(format!(
+            "this permanently destroys the data of {owner} in {}; pass --force to do that",
+            ids(&volumes).join(", ")
+        )));
+    }
+    let mut stored = Vec::new();
+    for it in volumes.iter().filter(|it| it.state != State::Missing) {
+        stored.push((it.files()?, it.state, all.node(&it.agent_id).await?));
+    }
+    volume.reassign(None, true).await?;
+    for (data, _, node) in stored
+        .iter()
+        .filter(|(_, state, _)| *state != State::Incomplete)
+    {
+        node.seal(data, VolumeSeal::Leaving).await?;
+    }
+    volume.reassign(None, false).await?;
+    for (data, _, node) in stored {
+        node.destroy(ctx, data).await?;
+    }
+    report(ctx, "removed", &ids(&volumes), &volume.node)
+}
