@@ -5,6 +5,7 @@
 //! - [`load`]: the framework that launches them.
 //! - [`faults`]: hosts, links and disks that fail while the load goes on.
 //! - [`hosts`]: a secured cluster on three hosts, with images and HTTP clients.
+//! - [`site_test`]: random operator actions and failures on those hosts, checked against ledgers.
 //! - [`local_machines`]: the agents of pools on this host.
 //! - [`sites`]: Slurm, HTCondor, sshd and mock clouds, for the providers of pools.
 //! - [`port`]: ports on which a server comes back. [`browser`]: Chromium, for the page.
@@ -16,6 +17,7 @@ pub mod ledger;
 pub mod load;
 pub mod local_machines;
 pub mod port;
+pub mod site_test;
 pub mod sites;
 
 use std::time::Instant;

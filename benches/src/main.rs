@@ -119,6 +119,8 @@ enum What {
     Services(masters::services::Args),
     /// A cluster under load while masters, agents, links and disks fail; needs root
     Faults(allotment_benches::faults::Args),
+    /// Apply random operator actions and failures to three hosts, and check that no data is lost (needs root)
+    Site(allotment_benches::site_test::Args),
 }
 
 fn main() -> anyhow::Result<()> {
@@ -174,6 +176,9 @@ fn main() -> anyhow::Result<()> {
         What::Simulated(args) => simulated::measure(&args),
         What::Services(args) => masters::services::measure(&allot, &args),
         What::Masters(args) => masters::measure(&allot, &args),
+        What::Site(args) => {
+            allotment_benches::site_test::run(&allot, &args, &|line| println!("{line}"))
+        }
         What::Faults(args) => {
             let survived =
                 allotment_benches::faults::run(&allot, &args, &|line| println!("{line}"))?;

@@ -169,7 +169,13 @@ impl Cluster {
     }
 
     /// Starts a component with a join token. Its later starts have none.
-    fn join(&self, host: &Host, unit: &str, command: &str, kind: &str) -> anyhow::Result<()> {
+    pub(crate) fn join(
+        &self,
+        host: &Host,
+        unit: &str,
+        command: &str,
+        kind: &str,
+    ) -> anyhow::Result<()> {
         let token = self.outside.ok(&format!("allot token add {kind}"))?;
         host.start_unit(unit, &format!("{command} --join '{}'", token.trim()))?;
         host.until(&format!("grep ^ready $HOME/{unit}.log"))?;
@@ -182,6 +188,47 @@ impl Cluster {
         self.boot_hosts()?;
         for host in &self.hosts {
             host.ok("systemctl start $(ls $HOME/units)")?;
+        }
+        Ok(())
+    }
+
+    /// Cuts the power of one host, and boots it again.
+    pub fn reboot_host(&mut self, name: &str) -> anyhow::Result<()> {
+        let at = self.hosts.iter().position(|host| host.name == name);
+        let at = at.with_context(|| format!("there is no host {name}"))?;
+        let Host { name, address, .. } = self.hosts.remove(at);
+        let host = Host::boot(name, address, self.directory.path(), &self.allot)?;
+        host.connect_to(&self.outside)?;
+        host.ok("systemctl start $(ls $HOME/units)")?;
+        self.hosts.insert(at, host);
+        Ok(())
+    }
+
+    /// Installs another binary on all hosts. Running processes keep the old one.
+    pub fn install(&mut self, allot: &Path) -> anyhow::Result<()> {
+        allot.clone_into(&mut self.allot);
+        for host in self.hosts.iter().chain([&self.outside]) {
+            host.ok(&format!("mount --bind '{}' bin/allot", allot.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Puts Kubernetes and helm into `bin`, from `ALLOT_TEST_KUBERNETES` or the directory that
+    /// `.ci/install.sh` fills. Other accounts may be unable to reach that.
+    pub fn add_kubernetes_programs(&self) -> anyhow::Result<()> {
+        let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
+        let home = variable("HOME").unwrap_or_else(|| "/var/tmp".into());
+        let cache = variable("XDG_CACHE_HOME").unwrap_or_else(|| home.join(".cache"));
+        let directory = variable("ALLOT_TEST_KUBERNETES")
+            .unwrap_or_else(|| cache.join("allotment/kubernetes/bin"));
+        for name in
+            "etcd kube-apiserver kube-controller-manager kube-scheduler kubectl helm".split(' ')
+        {
+            let from = directory.join(name).canonicalize().with_context(|| {
+                format!("{} has no {name}; install micromamba and run .ci/install.sh, or set ALLOT_TEST_KUBERNETES", directory.display())
+            })?;
+            let to = self.path("bin").join(name);
+            fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
         }
         Ok(())
     }
@@ -289,7 +336,10 @@ pub fn mentions(text: &str, address: Ipv4Addr) -> bool {
 }
 
 fn shared_directory() -> anyhow::Result<tempfile::TempDir> {
-    let directory = tempfile::Builder::new().prefix("allot-hosts-").tempdir()?;
+    // Function workers have their own /tmp.
+    let directory = tempfile::Builder::new()
+        .prefix("allot-hosts-")
+        .tempdir_in("/var/tmp")?;
     let path = |name: &str| directory.path().join(name);
     for (name, mode) in [("", 0o755), ("bin", 0o755), ("shared", 0o777)] {
         fs::create_dir_all(path(name))?;

@@ -1,4 +1,4 @@
-//! A Slurm cluster whose nodes all are the login host.
+//! A Slurm cluster whose nodes have their own host names, and share everything else with the login host.
 
 use anyhow::Context as _;
 
@@ -10,10 +10,20 @@ pub const SCHEDULER_PARAMETERS: &str = "bf_interval=1,bf_resolution=1,bf_window=
 
 /// Starts Slurm with nodes of 8 GiB in the partition `all`, and waits until they are idle.
 pub fn start(host: &LoginHost, n_nodes: usize, cores_each: usize) -> anyhow::Result<()> {
+    start_with_tracking(host, n_nodes, cores_each, "linuxproc")
+}
+
+/// As [`start`], with the plugin `proctrack/TRACKING`.
+pub fn start_with_tracking(
+    host: &LoginHost,
+    n_nodes: usize,
+    cores_each: usize,
+    tracking: &str,
+) -> anyhow::Result<()> {
     host.root("command -v slurmctld; command -v slurmd; command -v munged; command -v sbatch")
         .context("install slurmctld, slurmd, slurm-client and munge")?;
-    host.write("slurm.conf", &config(n_nodes, cores_each))?;
-    // Nothing in the configuration uses cgroups, but the v2 plugin would require systemd.
+    host.write("slurm.conf", &config(n_nodes, cores_each, tracking))?;
+    // The v2 plugin would require systemd.
     host.write("cgroup.conf", "CgroupPlugin=cgroup/v1\n")?;
     let env = format!("env SLURM_CONF={ROOT}/slurm.conf");
     for client in ["sbatch", "scancel", "scontrol", "sdiag", "sinfo", "squeue"] {
@@ -29,13 +39,15 @@ pub fn start(host: &LoginHost, n_nodes: usize, cores_each: usize) -> anyhow::Res
         .with_context(|| host.logs())?;
     host.daemon("slurmctld", &format!("{env} slurmctld -D"))?;
     for node in 1..=n_nodes {
-        host.daemon("slurmd", &format!("{env} slurmd -D -N n{node}"))?;
+        host.root(&format!("echo 127.0.0.1 n{node} >> hosts"))?;
+        let slurmd = format!("hostname n{node}; exec {env} slurmd -D -N n{node}");
+        host.daemon("slurmd", &format!("unshare --uts sh -c '{slurmd}'"))?;
     }
     let idle = format!("[ $(sinfo --noheader --Node --format=%t | grep -cx idle) = {n_nodes} ]");
     host.until(&idle).map(drop).with_context(|| host.logs())
 }
 
-fn config(n_nodes: usize, cores_each: usize) -> String {
+fn config(n_nodes: usize, cores_each: usize, tracking: &str) -> String {
     let mut config = format!(
         "ClusterName=site\n\
          SlurmctldHost=login(127.0.0.1)\n\
@@ -46,7 +58,7 @@ fn config(n_nodes: usize, cores_each: usize) -> String {
          SlurmdSpoolDir={ROOT}/spool-%n\n\
          SlurmdPidFile={ROOT}/%n.pid\n\
          SlurmdParameters=config_overrides\n\
-         ProctrackType=proctrack/linuxproc\n\
+         ProctrackType=proctrack/{tracking}\n\
          TaskPlugin=task/none\n\
          SelectType=select/cons_tres\n\
          SelectTypeParameters=CR_Core_Memory\n\
@@ -55,7 +67,7 @@ fn config(n_nodes: usize, cores_each: usize) -> String {
     );
     config.extend((1..=n_nodes).map(|node| {
         format!(
-            "NodeName=n{node} NodeHostname=login NodeAddr=127.0.0.1 Port={} \
+            "NodeName=n{node} NodeHostname=n{node} NodeAddr=127.0.0.1 Port={} \
              CPUs={cores_each} RealMemory=8192\n",
             17_000 + node
         )

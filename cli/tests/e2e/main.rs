@@ -61,3 +61,4 @@ mod standby;
 mod teams;
 mod terminal;
 mod tutorial;
+mod volumes;

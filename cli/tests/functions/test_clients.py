@@ -57,6 +57,10 @@ class Clients(FunctionsTest):
         self.create(FunctionName="g")
         pages = client.get_paginator("list_functions").paginate(PaginationConfig={"PageSize": 1})
         self.assertEqual([[f["FunctionName"] for f in page["Functions"]] for page in pages], [["f"], ["g"]])
+        for version in [{"FunctionName": "f", "Qualifier": "$LATEST"}, {"FunctionName": "f:$LATEST"}]:
+            self.assert_rejects("InvalidParameterValueException", "LATEST", client.delete_function, **version)
+        absent = client.update_function_configuration(FunctionName="g", Runtime="python3.29")
+        self.assertIn("no agent has `python3.29`", absent["StateReason"])
         client.delete_function(FunctionName="f")
         self.assertRaises(client.exceptions.ResourceNotFoundException, self.call, "")
 

@@ -30,6 +30,17 @@ class Map(FunctionsTest):
         self.assertEqual(self.alpha.sh("allot map -- echo '<{}>'", "\ufeffa b\r\n\r\nc"), "<a b>\n<c>\n")
         self.assertEqual(self.cluster.list("function"), ())
 
+    def test_replacement_strings_are_those_of_gnu_parallel(self):
+        lines = "a/b.tar.gz\nc\n.d\ne.f/g\n/h\ni/j/\nk//l.\n"
+        command = "echo '<{.}|{/}|{//}|{/.}>'"
+        expected = self.alpha.sh(f"parallel --will-cite --keep-order --quote {command}", lines)
+        self.assertEqual(self.alpha.sh(f"allot map -- {command}", lines), expected)
+
+    def test_a_pattern_matches_names_that_are_not_utf8(self):
+        for name in [b"a/caf\xe9.txt", b"\xe9/b/c.txt"]:
+            self.alpha.write("latin/" + os.fsdecode(name), "x")
+        self.assertEqual(self.alpha.sh("allot map --input 'latin/**/*.txt' -- cat"), "xx")
+
     def test_a_function_takes_files_and_lines(self):
         self.alpha.write("echo.py", ECHO)
         for name, contents in [("1.json", '{\n"a": 1\n}'.encode("utf-16")), ("2.jsonl", "2\n3\n"), ("3.bin", b"\xff")]:
@@ -63,6 +74,9 @@ class Map(FunctionsTest):
             ("--input large -- cat", 2, "--shared"),
             ("--input ../ca.pem -- cat", 2, "outside this directory"),
             ("-- ./missing", 2, "./missing"),
+            ("-- cp {} 'out/{#}'", 2, "{#} is not supported"),
+            ("--input echo.py -- sed -i s/e/E/ {}", 1, "only the worker's copy"),
+            ("--input echo.py -- cp {} {.}.out", 1, "echo.out stays on the worker"),
             ("-- missing", 1, "the map cannot start"),
             ("--code needy.py", 1, "No module named 'missing'"),
             ("--code echo.py", 2, "stdin:2 is not JSON"),

@@ -38,6 +38,27 @@ pub(super) fn upgrade_and_roll_back(site: &Site) -> anyhow::Result<()> {
     await_data(site, "2MB")
 }
 
+pub(super) fn move_the_claim(site: &Site) -> anyhow::Result<()> {
+    let (admin, member) = (site.admin(), site.member());
+    let node = "kubectl get pod db-0 -o jsonpath={.spec.nodeName}";
+    let to = if member.ok(node)? == "two" {
+        "three"
+    } else {
+        "two"
+    };
+    member.ok("allot volume list | grep 'alpha/data-db-0 *in-use *256 MiB'")?;
+    site.other().prints("allot volume list -o json", "[]")?;
+    let command = format!("allot volume move alpha/data-db-0 --to {to}");
+    admin.exits(&command, 2, "pod alpha/db-0 may still use")?;
+    member.ok("kubectl scale sts db --replicas 0; kubectl wait pod/db-0 --for=delete")?;
+    member.ok(&format!("{command} 2>&1 | grep administer"))?;
+    admin.ok(&command)?;
+    member.ok("kubectl scale sts db --replicas 1")?;
+    await_data(site, "2MB")?;
+    member.prints(node, to)?;
+    admin.prints(&format!("({FIND_DATA}) | cut -d / -f 1"), to)
+}
+
 pub(super) fn uninstall(site: &Site) -> anyhow::Result<()> {
     let (admin, member) = (site.admin(), site.member());
     member.ok("helm uninstall db --wait --timeout 60s")?;

@@ -60,6 +60,7 @@ pub(super) fn unsupported(site: &Site) -> anyhow::Result<()> {
     member.exits("kubectl apply -f unsupported.yaml", 0, warning)?;
     for (object, message) in [
         ("pod/remote", r"spec.volumes\[share\].nfs is not supported"),
+        ("pod/privileged", "NET_ADMIN.*does not allow"),
         ("networkpolicy/closed", "NetworkPolicy is not enforced"),
     ] {
         member.until(&format!(

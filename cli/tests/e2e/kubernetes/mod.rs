@@ -17,7 +17,7 @@ use self::site::Site;
 type Step = fn(&Site) -> anyhow::Result<()>;
 
 /// Each step builds on the objects of the earlier ones.
-const STEPS: [(&str, Step); 19] = [
+const STEPS: [(&str, Step); 20] = [
     ("up and config", Site::start_kubernetes),
     ("two tiers beside batch jobs", workloads::two_tiers),
     ("volumes and the token", workloads::volumes_and_token),
@@ -35,7 +35,8 @@ const STEPS: [(&str, Step); 19] = [
     ("kill the API server", recovery::kill_the_api_server),
     ("kill the leading master", recovery::kill_the_leading_master),
     ("backup and restore", recovery::backup_and_restore),
-    ("down and up", recovery::down_and_up),
+    ("down, and up on another node", recovery::down_and_up),
+    ("move a claim", chart::move_the_claim),
     ("helm uninstall", chart::uninstall),
 ];
 

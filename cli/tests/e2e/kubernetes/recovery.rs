@@ -1,6 +1,5 @@
 //! Crashes of the control plane, backups, and a full stop.
 
-use allotment_benches::hosts::until;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
@@ -79,13 +78,20 @@ pub(super) fn backup_and_restore(site: &Site) -> anyhow::Result<()> {
 pub(super) fn down_and_up(site: &Site) -> anyhow::Result<()> {
     // Otherwise the waiting jobs would take the pods' cores.
     site.other().ok("allot job rm 1")?;
-    site.admin().ok("allot kubernetes down")?;
-    until(|| {
-        let tasks = site.cluster.tasks("")?;
-        ensure!(tasks.is_empty(), "these tasks still run: {tasks:?}");
-        Ok(())
-    })?;
-    site.up()?;
+    // The steps that `up --node` advises for moving the control plane.
+    let admin = site.admin();
+    admin.exits(
+        "allot kubernetes up --node two",
+        2,
+        "--delete-data --keep-claims",
+    )?;
+    admin
+        .ok("allot kubernetes backup ~/whole; allot kubernetes down --delete-data --keep-claims")?;
+    admin.prints("allot task list | grep -c _alpha_ || true", "0")?;
+    site.up("two")?;
+    admin.ok("allot kubernetes restore ~/whole")?;
+    site.member()
+        .ok("allot kubernetes config --kubeconfig $KUBECONFIG")?;
     workloads::await_answers(site, "nginx:1.28")?;
     chart::await_data(site, "2MB")
 }

@@ -1,21 +1,11 @@
 //! The cluster, and the shells of its users.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use allotment_benches::hosts::{Cluster, Host, TOOLS};
 use anyhow::{Context as _, ensure};
 
 use crate::common::require_root;
-
-const PROGRAMS: [&str; 6] = [
-    "etcd",
-    "kube-apiserver",
-    "kube-controller-manager",
-    "kube-scheduler",
-    "kubectl",
-    "helm",
-];
 
 pub(super) struct Site {
     pub(super) cluster: Cluster,
@@ -31,16 +21,11 @@ impl Site {
     /// Starts everything but Kubernetes.
     pub(super) fn start() -> anyhow::Result<Self> {
         require_root();
-        let programs = programs()?;
         let allot = Path::new(env!("CARGO_BIN_EXE_allot"));
         let images = ["nginx:1.27", "nginx:1.28", "postgres:16", TOOLS];
         let cluster = Cluster::start(allot, &images, 3)?;
-        // Other accounts may be unable to reach the cache and the sources.
-        for name in PROGRAMS {
-            let from = programs.join(name).canonicalize()?;
-            let to = cluster.path("bin").join(name);
-            fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
-        }
+        cluster.add_kubernetes_programs()?;
+        // Other accounts may be unable to reach the sources.
         let files = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/kubernetes/files");
         let outside = &cluster.outside;
         outside.ok(&format!("cp -R '{files}'/* .; chmod -R a+rX *.yaml chart"))?;
@@ -59,7 +44,7 @@ impl Site {
     }
 
     pub(super) fn start_kubernetes(&self) -> anyhow::Result<()> {
-        self.up()?;
+        self.up("one")?;
         let nodes = "kubectl get nodes --no-headers | grep -w Ready | cut -d ' ' -f 1";
         self.admin().awaits(nodes, "one\nthree\ntwo")?;
         for (team, shell) in [("alpha", self.member()), ("beta", self.other())] {
@@ -70,10 +55,10 @@ impl Site {
         self.member().until(account).map(drop)
     }
 
-    pub(super) fn up(&self) -> anyhow::Result<()> {
-        let up = "allot kubernetes up --node one --binaries $PWD/bin --allot $PWD/bin/allot \
+    pub(super) fn up(&self, node: &str) -> anyhow::Result<()> {
+        let up = "allot kubernetes up --binaries $PWD/bin --allot $PWD/bin/allot \
                   --kubeconfig $KUBECONFIG --timeout 80s";
-        self.admin().ok(up).map(drop)
+        self.admin().ok(&format!("{up} --node {node}")).map(drop)
     }
 
     pub(super) const fn admin(&self) -> Shell<'_> {
@@ -163,23 +148,4 @@ impl Shell<'_> {
         self.ok(&format!("kubectl rollout status {object} --timeout=60s"))
             .map(drop)
     }
-}
-
-/// `ALLOT_TEST_KUBERNETES`, or the directory that `.ci/install.sh` fills.
-fn programs() -> anyhow::Result<PathBuf> {
-    let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
-    let home = variable("HOME").unwrap_or_else(|| "/var/tmp".into());
-    let cache = variable("XDG_CACHE_HOME").unwrap_or_else(|| home.join(".cache"));
-    let installed = cache.join("allotment/kubernetes/bin");
-    let directory = variable("ALLOT_TEST_KUBERNETES").unwrap_or(installed);
-    for name in PROGRAMS {
-        ensure!(
-            directory.join(name).is_file(),
-            "{} has no {name}; install micromamba and run .ci/install.sh, or set \
-             ALLOT_TEST_KUBERNETES to a directory with {}",
-            directory.display(),
-            PROGRAMS.join(", ")
-        );
-    }
-    Ok(directory)
 }

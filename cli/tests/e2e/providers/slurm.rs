@@ -3,7 +3,7 @@
 use allotment_benches::sites::slurm;
 use serde_json::Value;
 
-use super::{Cluster, FATAL_FLAG, SPARE, section};
+use super::{Cluster, FATAL_FLAG, SHAPE, SPARE, section};
 
 #[test]
 #[ignore = "needs root, slurmctld, slurmd, slurm-client and munge"]
@@ -71,4 +71,73 @@ fn an_agent_offers_only_its_allocation(cluster: &Cluster) {
     cluster.ok("scancel --me");
     cluster.until("[ -z \"$(squeue --noheader; ls /tmp)\" ]");
     cluster.until("! allot node list | grep registered");
+}
+
+/// Reads and writes files that it does not declare, and exits with 0 on SIGTERM.
+const SUBMIT_ANALYSIS: &str = r#"mkdir plots; echo input > data.txt
+    printf '%s\n' '#!/bin/sh' 'trap "exit 0" TERM' 'hostname >> starts' \
+        'until [ -e finish ]; do sleep 0.2 & wait; done' 'cp data.txt plots/p' > analyse
+    chmod +x analyse
+    printf '%s\n' 'executable = analyse' 'request_memory = 64' queue | allot job submit -"#;
+
+fn a_cancelled_job_runs_again(cluster: &Cluster) {
+    cluster.ok(SUBMIT_ANALYSIS);
+    cluster.until("test -s starts");
+    cluster.ok("scancel --me");
+    cluster.until("allot job history; allot pool show hpc; [ $(wc -l < starts) = 2 ]");
+    assert_eq!(
+        cluster.ok("touch finish; allot job wait 1 > /dev/null; cat plots/p"),
+        "input\n"
+    );
+    cluster.await_empty("hpc");
+}
+
+#[test]
+#[ignore = "needs root, slurmctld, slurmd, slurm-client and munge"]
+fn under_linuxproc_a_cancelled_job_runs_again_and_a_failing_node_is_avoided() {
+    let cluster = Cluster::start(|host| slurm::start(host, 2, 4));
+    cluster.ok("echo 'hostname >> /run/site/home/setups; [ $(hostname) != n1 ]' > setup");
+    cluster.add(&format!(
+        "hpc {SHAPE} --provider slurm --option setup=$PWD/setup"
+    ));
+    a_cancelled_job_runs_again(&cluster);
+    assert_eq!(cluster.ok("cat setups"), "n1\nn2\nn2\n");
+    cluster.shows("hpc", "FAILED.* on node n1");
+
+    cluster.remove("hpc");
+    cluster.rejects("--provider slurm --option poll-interval=0", "1s to 60m");
+    cluster.ok(": > /run/site/logs/commands");
+    cluster.add(&format!(
+        "slow {SPARE} --provider slurm --option poll-interval=10m"
+    ));
+    cluster.until("allot node list | grep registered");
+    cluster.ok("allot pool rm slow --no-wait");
+    cluster.until("! pgrep --full 'allot [a]gent'");
+    assert_eq!(
+        cluster.ok("grep -c '^squeue --user' /run/site/logs/commands"),
+        "1\n"
+    );
+}
+
+#[test]
+#[ignore = "needs root, cgroup v1, slurmctld, slurmd, slurm-client and munge"]
+fn under_cgroups_agents_clean_up_and_a_job_that_outlasts_them_is_held() {
+    let cluster = Cluster::start(|host| slurm::start_with_tracking(host, 2, 4, "cgroup"));
+    cluster.add(&format!("hpc {SHAPE} --provider slurm"));
+    a_cancelled_job_runs_again(&cluster);
+
+    cluster.remove("hpc");
+    cluster.add(&format!(
+        "short {} --provider slurm",
+        SHAPE.replace("1h", "10s")
+    ));
+    cluster.ok("allot job run --mem 64 -- /bin/sleep 999");
+    cluster.until("allot why 2.0 | tee /dev/stderr | grep 'held.*lifetime ended'");
+
+    cluster.remove("short");
+    cluster.add(&format!("spare {SPARE} --provider slurm"));
+    let refusal = cluster
+        .until("allot run --cpus 0.1 --mem 32 --host-user daemon -- id 2>&1 | grep 'must run as'");
+    assert!(refusal.contains("runs as tester"), "{refusal}");
+    cluster.remove("spare");
 }

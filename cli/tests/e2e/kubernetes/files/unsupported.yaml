@@ -10,3 +10,9 @@ kind: NetworkPolicy
 metadata: {name: closed}
 spec:
   podSelector: {}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: privileged}
+spec:
+  containers: [{name: main, image: "nginx:1.27", securityContext: {privileged: true}}]

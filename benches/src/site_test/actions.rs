@@ -1,0 +1,148 @@
+//! Operator actions and failures. A failure strikes at once, and an operator waits for a calm cluster.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+
+use super::{FRAMEWORKS, KUBERNETES_UP, checks};
+use crate::hosts::{Cluster, NAMES};
+
+const ACTIONS_PER_SEED: usize = 3;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Action {
+    Reboot(Target),
+    /// For this many seconds.
+    Partition(Target, u32),
+    /// A component, and the signal that stops it.
+    Restart(Target, &'static str, &'static str),
+    /// A program of the Kubernetes control plane.
+    Kill(&'static str),
+    /// `kubectl delete --force`, after which the old pod still runs for its grace period.
+    ForceDeletePod,
+    Drain(Target),
+    /// Moves the volumes away, and joins the host again with an empty disk.
+    Decommission(Target),
+    DownAndUp,
+    /// Restores a backup from before the current pod was created.
+    Restore,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Target {
+    Host(&'static str),
+    /// The host that has this writer's volume.
+    HostOf(&'static str),
+}
+
+pub(super) fn of_seed(seed: u64) -> Vec<Action> {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let next = |_| {
+        let target = match random.usize(..5) {
+            n @ 0..3 => Target::Host(NAMES[n]),
+            n => Target::HostOf(checks::WRITERS[n - 3]),
+        };
+        let (one, signal) = (Target::Host("one"), ["TERM", "KILL"][random.usize(..2)]);
+        match random.u8(..14) {
+            0 | 1 => Action::Reboot(target),
+            2 => Action::Partition(target, [4, 20][random.usize(..2)]),
+            3 => Action::Restart(target, "master", signal),
+            4 => Action::Restart(target, "agent", signal),
+            5 => Action::Restart(one, "services", signal),
+            6 | 7 => Action::Restart(one, FRAMEWORKS[random.usize(..FRAMEWORKS.len())].0, signal),
+            8 => Action::Kill(
+                ["etcd", "kube-apiserver", "allot kubernetes serve"][random.usize(..3)],
+            ),
+            9 => Action::ForceDeletePod,
+            10 => Action::Drain(target),
+            11 => Action::Decommission(target),
+            12 => Action::DownAndUp,
+            _ => Action::Restore,
+        }
+    };
+    (0..ACTIONS_PER_SEED).map(next).collect()
+}
+
+impl Target {
+    fn name(self, cluster: &Cluster) -> anyhow::Result<&'static str> {
+        match self {
+            Self::Host(name) => Ok(name),
+            Self::HostOf(writer) => {
+                let file = checks::data_file(cluster, writer)?;
+                (NAMES.into_iter().find(|name| file.starts_with(name))).context(file)
+            }
+        }
+    }
+}
+
+impl Action {
+    pub(super) fn apply(self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        let on =
+            |target: Target, script: &str| cluster.host(target.name(cluster)?).ok(script).map(drop);
+        match self {
+            Self::Reboot(target) => cluster.reboot_host(target.name(cluster)?),
+            Self::Partition(target, seconds) => on(target, &format!(
+                "nft 'add table inet cut
+                      add chain inet cut in {{ type filter hook prerouting priority -500; iifname eth0 drop; }}
+                      add chain inet cut out {{ type filter hook postrouting priority 500; oifname eth0 drop; }}'
+                 sleep {seconds}; nft delete table inet cut"
+            )),
+            Self::Restart(target, unit, signal) => on(target, &format!("systemctl kill --signal={signal} allot-{unit}; systemctl start allot-{unit}")),
+            // It may be down after an earlier failure.
+            Self::Kill(program) => on(Target::Host("one"), &format!("pkill -KILL -f \"^$PWD/bin/{program} \" || true")),
+            Self::ForceDeletePod => operate(cluster, "kubectl delete pod db-0 --force"),
+            Self::Drain(target) => {
+                let name = target.name(cluster)?;
+                operate(cluster, &format!("allot node drain {name} --deadline 2s --wait; allot node activate {name}"))
+            }
+            // The first host keeps the control plane.
+            Self::Decommission(target) => match target.name(cluster)? {
+                "three" => decommission(cluster, "three", "two"),
+                _ => decommission(cluster, "two", "three"),
+            },
+            Self::DownAndUp => operate(cluster, &format!("allot kubernetes down; {KUBERNETES_UP}")),
+            Self::Restore => {
+                operate(cluster, "allot kubernetes backup objects; kubectl delete pod db-0 --now")?;
+                operate(cluster, "allot kubernetes restore objects")
+            }
+        }
+    }
+}
+
+fn operate(cluster: &Cluster, script: &str) -> anyhow::Result<()> {
+    checks::converged(cluster)?;
+    cluster.outside.ok(script).map(drop)
+}
+
+fn decommission(cluster: &Cluster, name: &str, heir: &str) -> anyhow::Result<()> {
+    operate(
+        cluster,
+        &format!("allot node drain {name} --deadline 2s --wait"),
+    )?;
+    // The frameworks hear of the last exits a moment after the master.
+    cluster.outside.until(&format!(
+        "allot volume list --node {name} > volumes
+         for id in $(grep persistent volumes | cut -d ' ' -f 1); do allot volume move $id --to {heir}; done"
+    ))?;
+    (cluster.host(name))
+        .ok("systemctl kill --signal=USR1 allot-agent; rm -rf $HOME/agent $HOME/allot-agent.log")?;
+    cluster.start_agent(name, "")
+}
+
+/// Masters first, then agents, then frameworks, as the manual says.
+pub(super) fn upgrade(cluster: &mut Cluster, allot: &Path) -> anyhow::Result<()> {
+    cluster.install(allot)?;
+    let everywhere = ["master", "agent"].map(|unit| NAMES.map(|host| (host, unit)));
+    let frameworks = FRAMEWORKS.map(|(unit, _)| ("one", unit));
+    for (host, unit) in [
+        everywhere.as_flattened(),
+        &frameworks,
+        &[("one", "services")],
+    ]
+    .concat()
+    {
+        Action::Restart(Target::Host(host), unit, "TERM").apply(cluster)?;
+        cluster.outside.until("allot master check")?;
+    }
+    operate(cluster, "allot app restart /kubernetes/framework")
+}

@@ -1,0 +1,129 @@
+//! Nothing acknowledged is missing, no volume had two writers, nothing leaked, and the cluster converged.
+//!
+//! The checks use only commands that release 0.1.0 has too.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use anyhow::{bail, ensure};
+use serde_json::Value;
+
+use crate::hosts::{Cluster, until};
+
+/// The ledgers of the two volumes.
+pub(super) const WRITERS: [&str; 2] = ["app", "pod"];
+
+fn ledger(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
+    Ok(fs::read_to_string(cluster.path("shared").join(name))?)
+}
+
+fn ensure_kept(name: &str, acknowledged: &str, stored: &str) -> anyhow::Result<()> {
+    let stored: BTreeSet<&str> = stored.lines().collect();
+    let missing: Vec<&str> = acknowledged
+        .lines()
+        .filter(|it| !stored.contains(it))
+        .collect();
+    ensure!(
+        missing.is_empty(),
+        "{name}: {} acknowledged records are missing, starting with {}",
+        missing.len(),
+        missing[0]
+    );
+    Ok(())
+}
+
+/// A writer whose records continue after another has started shared the volume with it.
+fn ensure_one_writer(name: &str, ledger: &str) -> anyhow::Result<()> {
+    let mut writers: Vec<_> = ledger.lines().map(|it| it.split(' ').next()).collect();
+    writers.dedup();
+    ensure!(
+        BTreeSet::from_iter(&writers).len() == writers.len(),
+        "the volume of the {name} had two writers"
+    );
+    Ok(())
+}
+
+/// The only copy of a writer's data.
+pub(super) fn data_file(cluster: &Cluster, writer: &str) -> anyhow::Result<String> {
+    let found = cluster
+        .outside
+        .ok(&format!("ls */agent/volumes/roles/*/*/{writer}.data"))?;
+    match found.lines().collect::<Vec<_>>()[..] {
+        [file] => Ok(file.to_owned()),
+        _ => bail!("the {writer} has written to several volumes:\n{found}"),
+    }
+}
+
+/// Waits until all components respond, and all workloads make progress.
+pub(super) fn converged(cluster: &Cluster) -> anyhow::Result<()> {
+    for script in [
+        "allot master check",
+        "allot node list > nodes; [ $(grep -c registered nodes) = 4 ]",
+        "allot framework list > frameworks; [ $(grep -cw connected frameworks) = 6 ]",
+        "allot app list > apps; [ $(grep -c ' 1/1 ' apps) = 6 ]",
+        "allot spark list; allot stack list | grep site",
+        "kubectl wait pod/db-0 --for=condition=Ready --timeout=10s",
+    ] {
+        cluster
+            .outside
+            .until(&format!("trap '[ $? = 0 ] || sleep 1' EXIT; {script}"))?;
+    }
+    let names = ["app", "pod", "jobs", "events"];
+    for (name, before) in names.map(|name| (name, ledger(cluster, name))) {
+        let before = before?.len();
+        until(|| {
+            ensure!(ledger(cluster, name)?.len() > before, "{name}: no progress");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+fn ensure_no_leaks(cluster: &Cluster) -> anyhow::Result<()> {
+    let nodes: Vec<Value> = serde_json::from_str(&cluster.outside.ok("allot node list -o json")?)?;
+    ensure!(nodes.len() == 4, "there are {} agents", nodes.len());
+    let scalars = nodes
+        .iter()
+        .filter_map(|it| it["total"]["scalars"].as_array());
+    let reserved: Vec<_> = scalars
+        .flatten()
+        .filter_map(|it| it["lot"].as_str())
+        .collect();
+    // etcd and the Kubernetes framework have the other two.
+    ensure!(reserved.len() == 4, "the reservations are {reserved:?}");
+    let (mut n_writers, n_tasks) = (0, cluster.tasks("db")?.len());
+    for host in &cluster.hosts {
+        n_writers += host
+            .ok("pgrep -f '^sh .*/writer.sh ' || true")?
+            .lines()
+            .count();
+    }
+    ensure!(
+        (n_writers, n_tasks) == (2, 2),
+        "{n_writers} writers run in {n_tasks} tasks"
+    );
+    Ok(())
+}
+
+/// Returns how much was checked.
+pub(super) fn all(cluster: &Cluster) -> anyhow::Result<String> {
+    converged(cluster)?;
+    let mut counts = Vec::new();
+    for name in ["jobs", "events"] {
+        let accepted = ledger(cluster, name)?;
+        until(|| ensure_kept(name, &accepted, &ledger(cluster, &format!("{name}.done"))?))?;
+        counts.push(format!("{} {name}", accepted.lines().count()));
+    }
+    for name in WRITERS {
+        let written = ledger(cluster, name)?;
+        ensure_one_writer(name, &written)?;
+        ensure_kept(
+            name,
+            &written,
+            &fs::read_to_string(cluster.path(&data_file(cluster, name)?))?,
+        )?;
+        counts.push(format!("{} {name} writes", written.lines().count()));
+    }
+    until(|| ensure_no_leaks(cluster))?;
+    Ok(counts.join(", "))
+}
