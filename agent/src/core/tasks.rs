@@ -1,10 +1,11 @@
 //! The life of tasks from the order to launch them to the last acknowledgement: what changes in
 //! one is [`super::task`]'s, what that means for the agent's books is here.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use allotment_proto::{allot, mesos};
-use allotment_types::{FrameworkId, TaskId, Timestamp};
+use allotment_types::{ExecutorId, FrameworkId, TaskId, Timestamp};
 
 use super::executor::{self, ExecutorKey, Kind};
 use super::executors::Launcher;
@@ -59,6 +60,14 @@ impl Core {
             info: &launch.framework,
             running: &launch.running_executors,
         };
+        let executors = tasks
+            .iter()
+            .filter_map(|(_, task)| task.executor.as_deref());
+        let new_executors: BTreeSet<ExecutorId> = executors
+            .chain(launch.group_executor.as_deref())
+            .filter(|it| !launch.running_executors.contains(&it.executor_id))
+            .filter_map(|it| ExecutorId::try_from(&it.executor_id).ok())
+            .collect();
         if let Err(refusal) = self.check_writers(&from, launch.group_executor.as_deref(), &tasks) {
             for task in std::mem::take(&mut tasks) {
                 self.refuse(now, &from, task, &refusal, step);
@@ -80,6 +89,12 @@ impl Core {
                         }
                     }
                 }
+            }
+        }
+        // The master has allocated these executors, also those whose tasks were all refused.
+        for key in new_executors.into_iter().map(|id| (framework.clone(), id)) {
+            if !self.executors.contains_key(&key) {
+                self.report_executor_ended(&key, None, step);
             }
         }
         if self

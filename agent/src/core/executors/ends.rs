@@ -231,6 +231,23 @@ impl Core {
             framework_id: (&key.0).into(),
             executor_id: (&key.1).into(),
         }));
+        self.report_executor_ended(key, status, step);
+        let sandbox = SandboxId {
+            framework: key.0.clone(),
+            owner: Owner::Executor(key.1.clone()),
+            container: executor.container,
+        };
+        let at = now + self.settings.gc_delay;
+        self.collect_at.insert((at, sandbox), executor.agent);
+        self.unuse_framework(&key.0);
+    }
+
+    pub(in super::super) fn report_executor_ended(
+        &self,
+        key: &ExecutorKey,
+        status: Option<i32>,
+        step: &mut Step,
+    ) {
         if let Some(session) = self.session.current_registered() {
             let ended = allot::ExecutorEnded {
                 framework_id: (&key.0).into(),
@@ -243,14 +260,6 @@ impl Core {
                 allot::agent_message::Message::ExecutorEnded(ended),
             );
         }
-        let sandbox = SandboxId {
-            framework: key.0.clone(),
-            owner: Owner::Executor(key.1.clone()),
-            container: executor.container,
-        };
-        let at = now + self.settings.gc_delay;
-        self.collect_at.insert((at, sandbox), executor.agent);
-        self.unuse_framework(&key.0);
     }
 
     /// Lets an executor that changed do what is due, and notes when it is due again.
