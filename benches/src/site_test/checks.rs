@@ -94,7 +94,7 @@ fn ensure_no_leaks(cluster: &Cluster) -> anyhow::Result<()> {
     let (mut n_writers, n_tasks) = (0, cluster.tasks("db")?.len());
     for host in &cluster.hosts {
         n_writers += host
-            .ok("pgrep -f '^sh .*/writer.sh ' || true")?
+            .ok("pgrep -f '^sh /.*/writer.sh ' || true")?
             .lines()
             .count();
     }

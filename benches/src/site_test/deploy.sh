@@ -13,6 +13,7 @@ topology_template:
         cmd: exec sh $PWD/shared/writer.sh data $PWD/shared/app 2
         cpus: 0.1
         mem: 32
+        constraints: [[hostname, UNLIKE, one]]
         container: {type: MESOS, volumes: [{containerPath: data, mode: RW, persistent: {size: 16}}]}
 END
 allot stack apply stack.yaml --name site --yes
