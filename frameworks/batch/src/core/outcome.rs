@@ -30,8 +30,17 @@ impl Wanted {
     /// Sends files where the submitter wants them.
     pub fn remap(&self, files: &mut [TransferFile]) {
         for file in files.iter_mut().filter(|file| !file.standard) {
-            for (name, place) in &self.remaps {
-                let below = file.name.strip_prefix(name.trim_end_matches('/'));
+            // HTCondor matches the name under which a file arrives.
+            let arrives = file.to.strip_prefix(&self.folder).unwrap_or_default();
+            let paths = [
+                arrives.trim_start_matches('/').to_owned(),
+                file.name.clone(),
+            ];
+            let pairs = paths
+                .iter()
+                .flat_map(|path| self.remaps.iter().map(move |it| (path, it)));
+            for (path, (name, place)) in pairs {
+                let below = path.strip_prefix(name.trim_end_matches('/'));
                 match below {
                     Some("") => file.to.clone_from(place),
                     Some(below) if below.starts_with('/') => {

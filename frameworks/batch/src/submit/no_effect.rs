@@ -86,6 +86,8 @@ const COMMANDS: &[(&str, &str)] = &[
         "jobs start as soon as resources are available, without claims",
         "keep_claim_idle next_job_start_delay",
     ),
+    ("it is for the java universe", "jar_files java_vm_args"),
+    ("the job has no container image", "transfer_container"),
     ("it is for Windows", "load_profile"),
     ("the event log is always in the text format", "log_xml"),
     ("only `log` gets events", "dagman_log"),
