@@ -82,13 +82,15 @@ impl Core {
         if let Some(obstacle) = state.obstacle.clone() {
             return self.respond(call.id, Response::Refused(obstacle));
         }
+        let agents = call.nodes.iter().filter_map(|name| self.nodes.agent(name));
+        let (risky, safe): (Vec<_>, Vec<_>) =
+            agents.partition(|it| self.would_lose_claim(&state.pod, it));
+        if safe.is_empty() && !risky.is_empty() {
+            let cause = "only ephemeral nodes suit it, and they delete a claim's data when they exit; add a permanent node, or accept that with the nodeSelector allot.ephemeral: \"true\"";
+            return self.respond(call.id, Response::Refused(cause.to_owned()));
+        }
         let mut eligible = self.models_for(state);
-        eligible.extend(
-            call.nodes
-                .iter()
-                .filter_map(|name| self.nodes.agent(name))
-                .cloned(),
-        );
+        eligible.extend(safe.into_iter().cloned());
         self.enqueue(
             uid,
             eligible,

@@ -1,6 +1,7 @@
 //! The agents of the claims' data, and its moves by `allot volume`.
 
 use allotment_framework_sdk::AgentId;
+use allotment_framework_sdk::proto::pools::EPHEMERAL;
 use allotment_framework_sdk::runtime::volumes::{
     VolumeClaim, VolumeClaims, VolumeError, VolumeRequest,
 };
@@ -12,7 +13,7 @@ use super::pod::Run;
 use super::{Core, Verb, Write};
 use crate::spec::node::AGENT;
 use crate::spec::volumes::{self, disks};
-use crate::spec::{Key, annotation, text};
+use crate::spec::{Key, annotation, list, spec_of, text};
 
 pub(super) fn claim_key(volume: &PersistentVolume) -> Option<Key> {
     let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
@@ -39,6 +40,20 @@ impl Core {
             }
         }
         Ok(())
+    }
+
+    /// Whether the pod would get a new volume on an ephemeral agent, without having asked for one.
+    pub(super) fn would_lose_claim(&self, pod: &Pod, agent: &AgentId) -> bool {
+        let spec = spec_of(pod);
+        let mut selected = spec.node_selector.iter().flat_map(|it| it.keys());
+        (self.plan.agents.get(agent)).is_some_and(|it| it.text_attribute(EPHEMERAL).is_some())
+            && list(&spec.volumes)
+                .iter()
+                .any(|it| it.persistent_volume_claim.is_some())
+            && !selected.any(|key| key == EPHEMERAL)
+            && disks(&self.objects, pod)
+                .iter()
+                .any(|it| self.volume_agent(&it.id).is_none())
     }
 
     /// `None` until the objects are known.
