@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use allotment_framework_sdk::runtime::Report;
 use allotment_functions::archive;
 use allotment_functions::definition::FunctionView;
 use allotment_functions::s3::Bucket;
@@ -76,6 +77,27 @@ impl Session<'_> {
         self.ask(kind, Method::GET, target, None).await?.json()
     }
 
+    async fn functions(&mut self) -> anyhow::Result<Found> {
+        let all: Vec<FunctionView> = self.get(Kind::Function, "/v1/functions").await?;
+        let mut found: Found = all
+            .iter()
+            .map(|it| (it.name.clone(), Observed::function(it)))
+            .collect();
+        if all.iter().any(|it| it.problem.is_some()) {
+            let report: Report = self.get(Kind::Function, "/v1/why").await?;
+            for item in report.items {
+                if item
+                    .details
+                    .is_some_and(|it| it.get("missing_interpreter").is_some())
+                    && let Some((_, function)) = found.iter_mut().find(|(name, _)| *name == item.id)
+                {
+                    function.health = Health::Failed(format!("{}. {}", item.headline, item.next));
+                }
+            }
+        }
+        Ok(found)
+    }
+
     /// Those of `wanted` that exist.
     pub(super) async fn find(
         &mut self,
@@ -88,10 +110,7 @@ impl Session<'_> {
             Kind::Job => self.jobs(wanted).await?,
             Kind::Function => {
                 *runtimes = self.get(kind, "/v1/function-runtimes").await?;
-                let all: Vec<FunctionView> = self.get(kind, "/v1/functions").await?;
-                all.iter()
-                    .map(|it| (it.name.clone(), Observed::function(it)))
-                    .collect()
+                self.functions().await?
             }
             Kind::Pool => {
                 let all: Vec<PoolView> = self.get(kind, "/v1/pools").await?;

@@ -1,6 +1,7 @@
 //! What users see of a function, and why it waits or fails.
 
 use allotment_framework_sdk::Timestamp;
+use allotment_framework_sdk::proto::pools::is_model;
 use allotment_framework_sdk::runtime::{Explanation, Query, RECENT};
 use allotment_framework_sdk::security::{Caller, Object, Right};
 
@@ -100,7 +101,9 @@ impl Function {
                     .unwrap_or_default()
                     .split(',');
                 let values = facts.find_map(|it| it.strip_prefix(fact));
-                values.is_some_and(|values| values.split(' ').all(|it| it != value))
+                // A pool's model may describe the controller's host.
+                !is_model(agent.agent.as_str())
+                    && values.is_some_and(|values| values.split(' ').all(|it| it != value))
             })
         };
         (is_from_agent && self.workers.is_empty() && !agents.is_empty() && is_missing())
@@ -245,7 +248,7 @@ impl Core {
             } else {
                 problem.state
             };
-            Some(Explanation {
+            let mut item = Explanation {
                 title: format!("function {} is {title}", function.name()),
                 extent: format!(
                     "{} waiting, {} workers",
@@ -260,7 +263,14 @@ impl Core {
                     problem.state,
                     &problem.headline,
                 )
-            })
+            };
+            if let Some(program) = function.missing_interpreter(&self.shared) {
+                // `allot why --output json` prints the details in place of the item.
+                let mut details = serde_json::json!(item);
+                details["missing_interpreter"] = serde_json::json!(program);
+                item.details = Some(details);
+            }
+            Some(item)
         };
         self.visible(name, &query.caller)
             .into_iter()

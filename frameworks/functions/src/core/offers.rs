@@ -156,7 +156,8 @@ impl Core {
                 .collect();
             demand.changed.clone_from(&demand.subscribed);
             demand.stated.reset();
-            demand.stated.watch_agents = !self.roles.is_empty();
+            // Even the first deployment is checked against the agents' runtimes.
+            demand.stated.watch_agents = true;
             let roles = demand.subscribed.iter().cloned().collect();
             self.shared.call(Call::Update {
                 roles,
@@ -165,7 +166,6 @@ impl Core {
         }
         for role in std::mem::take(&mut self.demand.changed) {
             let entries = self.entries(&role);
-            self.demand.stated.watch_agents = !self.roles.is_empty();
             let call = self.demand.stated.state(&role, entries);
             self.shared
                 .effects
