@@ -351,6 +351,21 @@ mod tests {
     }
 
     #[test]
+    fn no_command_takes_an_unknown_flag_for_a_program() {
+        let mut commands = vec![super::command()];
+        while let Some(command) = commands.pop() {
+            let mut positionals = command.get_positionals();
+            assert!(
+                !positionals.any(clap::Arg::is_allow_hyphen_values_set),
+                "{command}"
+            );
+            commands.extend(command.get_subcommands().cloned());
+        }
+        assert!(understood("job run --disk 1 -- prog").is_err());
+        assert!(understood("job run prog --disk 1").is_ok());
+    }
+
+    #[test]
     fn no_argument_takes_the_place_of_a_flag_that_all_commands_have() {
         fn walk(command: &clap::Command, globals: &[clap::Id]) {
             for below in command.get_subcommands() {

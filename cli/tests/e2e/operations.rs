@@ -258,6 +258,12 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     machines.follow(&section(&install, "## Set up a three-machine cluster"));
     machines.whole();
 
+    let again = "set -e; echo ALLOT_LOG=info >> /etc/allot/env
+        sed -i 's/--advertise=one/& --attributes=rack:7/' /etc/allot/env; before=$(cat /etc/allot/env)
+        allot setup --roles master,agent; [ \"$(cat /etc/allot/env)\" = \"$before\" ]
+        [ \"$(allot token list -o json)\" = '[]' ]";
+    machines.on("one", again).ok();
+
     // systemd's own opinion, where it is installed.
     let verified = machines.on(
         "one",

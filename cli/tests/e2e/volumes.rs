@@ -180,9 +180,9 @@ fn named_volumes_are_imported_and_moved(site: &Site) {
 
 #[test]
 #[ignore = "needs root, iproute2, nftables, docker-registry, skopeo and Kubernetes"]
-#[expect(clippy::print_stderr, reason = "the steps explain a failure")]
 fn a_site_loses_nothing_through_random_actions_and_failures() {
     crate::common::require_root();
-    let seeds = site_test::Args::new(0, 2);
+    // These have a restart, a restore, a drain, a reboot, a forced deletion, and `down` and `up`.
+    let seeds = site_test::Args::new(5, 2);
     site_test::run(Path::new(ALLOT), &seeds, &|line| eprintln!("{line}")).unwrap();
 }

@@ -1,5 +1,7 @@
 //! Agents arrive, fall silent, come back, and leave.
 
+use std::time::Duration;
+
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
