@@ -215,6 +215,17 @@ impl Core {
         }
     }
 
+    /// Wakes the pods that were refused before a restart or a lost lease. The scheduler itself
+    /// retries them only after five minutes.
+    pub(super) fn wake_refused(&mut self) {
+        let refused = self.pods.iter().filter(|(_, it)| {
+            it.node.is_none() && it.ticket.is_none() && it.scheduler_refusal().is_some()
+        });
+        for uid in refused.map(|(uid, _)| uid.clone()).collect::<Vec<_>>() {
+            self.wake(&uid);
+        }
+    }
+
     /// Ends a step whose time is up.
     pub(super) fn expire_step(&mut self, uid: &Uid) {
         let Some((step, has_offer)) = self

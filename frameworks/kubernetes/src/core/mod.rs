@@ -242,6 +242,7 @@ impl Core {
             self.mark(Work::Nodes);
             self.reconcile();
             self.declare_all();
+            self.wake_refused();
         }
     }
 

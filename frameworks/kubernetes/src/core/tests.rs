@@ -287,3 +287,15 @@ fn a_task_without_a_pod_is_killed() {
     world.update("gone", TaskState::TaskRunning, None);
     assert_eq!(world.n_calls(|call| matches!(call, Call::Kill { .. })), 1);
 }
+
+#[test]
+fn a_pod_that_was_refused_before_a_restart_is_retried() {
+    let condition = json!({ "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "no offer" });
+    let refused = pod("a", None, &json!({ "conditions": [condition] }));
+    let world = World::new(vec![refused, pod("b", None, &json!({}))]);
+    let woken = world.effects.iter().filter_map(|effect| match effect {
+        Effect::Write(_, write) if write.body.contains("allot/retried") => Some(&write.path),
+        _ => None,
+    });
+    assert_eq!(woken.collect::<Vec<_>>(), ["/api/v1/namespaces/eng/pods/a"]);
+}
