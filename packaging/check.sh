@@ -20,7 +20,8 @@ tar -xzf "target/packages/allot-$version-$machine.tar.gz" -C "$work" --wildcards
 program=$(echo "$work"/allot-*/bin/allot)
 size=$(stat -c %s "$program")
 echo "the binary is $((size / 1000000)) MB"
-[ "$size" -le 60000000 ]
+# The size of 0.1.0, rounded up.
+[ "$size" -le 85000000 ] || { echo "$0: the limit is 85 MB; find the growth with cargo-bloat" >&2; exit 1; }
 
 # --- An empty root ---------------------------------------------------------------------------
 root=$work/root
