@@ -193,10 +193,11 @@ mod tests {
             ("jre/bin/java", ""),
             ("release", release),
             ("a/b/c/java", ""),
+            ("a/b/c/python3.12", ""),
         ]);
         let with = |directory| describe(root.path().join(directory).to_str().unwrap(), true);
-        assert!(with("jre/bin").ends_with(",java=1.8.0_412,jvm=Red Hat Inc.,images=dir"));
-        assert!(with("a/b/c").ends_with(",java=,images=dir"));
+        assert!(with("jre/bin").contains(",java=1.8.0_412,jvm=Red Hat Inc.,python=,"));
+        assert!(with("a/b/c").ends_with(",java=,python=3.12,node=false,images=dir"));
         assert!(!with("none").contains("java"));
     }
 }

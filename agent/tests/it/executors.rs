@@ -536,6 +536,7 @@ fn a_group_is_taken_on_as_a_whole_or_not_at_all() {
     a.launch_group(pod.clone(), vec![task("t", "cpus:1"), wrong]);
     a.update("t", TaskState::TaskError);
     a.update("u", TaskState::TaskError);
+    a.executor_ended("pod");
     a.nothing_else();
     a.launch_group(pod, vec![task("v", "cpus:2"), task("w", "cpus:2")]);
     let update = a.update("v", TaskState::TaskLost);
@@ -545,6 +546,7 @@ fn a_group_is_taken_on_as_a_whole_or_not_at_all() {
         update.message()
     );
     a.update("w", TaskState::TaskLost);
+    a.executor_ended("pod");
     a.nothing_else();
     assert_eq!(a.core.overview().free, a.settings.resources);
 }

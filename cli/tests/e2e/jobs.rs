@@ -134,7 +134,7 @@ fn output_comes_home_from_an_agent_that_came_back_at_another_address() {
     let sandbox = eventually("its sandbox is there", || {
         let mut open = vec![cluster.folder.path().join("agent")];
         while let Some(folder) = open.pop() {
-            if folder.join("stdout").exists() {
+            if folder.join(".allot.stdout").exists() {
                 return Some(folder);
             }
             let entries = fs::read_dir(folder).into_iter().flatten().flatten();

@@ -258,9 +258,11 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     machines.follow(&section(&install, "## Set up a three-machine cluster"));
     machines.whole();
 
-    let again = "set -e; echo ALLOT_LOG=info >> /etc/allot/env
-        sed -i 's/--advertise=one/& --attributes=rack:7/' /etc/allot/env; before=$(cat /etc/allot/env)
-        allot setup --roles master,agent; [ \"$(cat /etc/allot/env)\" = \"$before\" ]
+    // The list of masters grows.
+    let again = "set -ex; echo ALLOT_LOG=info >> /etc/allot/env
+        sed -i 's/--advertise=one/& --attributes=rack:7/' /etc/allot/env
+        flags() { grep -v ^ALLOT_MASTER= /etc/allot/env; }; before=$(flags)
+        allot setup --roles master,agent; [ \"$(flags)\" = \"$before\" ]
         [ \"$(allot token list -o json)\" = '[]' ]";
     machines.on("one", again).ok();
 

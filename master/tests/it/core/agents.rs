@@ -203,9 +203,9 @@ fn another_boot_of_an_agent_is_admitted_only_if_the_first_stops_responding() {
             c.pass(Duration::from_secs(6), &[]);
             c.registers(other_boot).unwrap();
             c.closed(agent.conn);
+            c.turn();
+            c.offers(&fw);
         }
-        c.turn();
-        c.offers(&fw);
     }
 }
 
