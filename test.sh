@@ -181,7 +181,7 @@ beside_the_tests() {
 }
 
 # --- Release checks ------------------------------------------------------------------------
-packaged=$target/$(uname -m)-unknown-linux-musl/dist/allot
+packaged=$target/$(uname -m)-unknown-linux-musl/release/allot
 
 # The second range starts at the simulator's SPARK_SEEDS.
 all_seeds() { "$packaged" sim run --seeds 0..1000 && "$packaged" sim run --seeds 1000000000..1000000025; }

@@ -38,8 +38,8 @@ if [ -z "$program" ]; then
         sysroot=$(bash packaging/musl-sysroot.sh)
         config+=(--config "target.$target.rustflags=['--sysroot=$sysroot']")
     fi
-    env "CC_${target//-/_}=$cc" cargo build --profile dist --locked --bin allot --target "$target" "${config[@]}"
-    program=${CARGO_TARGET_DIR:-target}/$target/dist/allot
+    env "CC_${target//-/_}=$cc" cargo build --release --locked --bin allot --target "$target" "${config[@]}"
+    program=${CARGO_TARGET_DIR:-target}/$target/release/allot
 fi
 mkdir -p "$out"
 work=$(mktemp -d)
