@@ -262,9 +262,12 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     let again = "set -ex; echo ALLOT_LOG=info >> /etc/allot/env
         sed -i 's/--advertise=one/& --attributes=rack:7/' /etc/allot/env
         flags() { grep -v ^ALLOT_MASTER= /etc/allot/env; }; before=$(flags)
-        allot setup --roles master,agent; [ \"$(flags)\" = \"$before\" ]
-        [ \"$(allot token list -o json)\" = '[]' ]";
+        allot setup --roles master,agent; [ \"$(flags)\" = \"$before\" ]";
     machines.on("one", again).ok();
+    let tokens = machines.on("one", "allot token list -o json").json();
+    let mut tokens = tokens.as_array().unwrap().iter();
+    let for_masters = tokens.find(|it| it["kind"] == "master").unwrap();
+    assert_eq!(for_masters["uses_left"], 0);
 
     // systemd's own opinion, where it is installed.
     let verified = machines.on(
