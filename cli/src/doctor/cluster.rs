@@ -192,7 +192,7 @@ fn agents(all: &[AgentView]) -> Vec<Finding> {
 fn open_token(token: &TokenView) -> Option<Finding> {
     let uses = match token.uses_left {
         None => "any number of uses".to_owned(),
-        Some(n) if token.kind == "master" => format!("{n} more uses"),
+        Some(n @ 1..) if token.kind == "master" => format!("{n} more uses"),
         Some(_) => return None,
     };
     let (id, until) = (&token.id, crate::output::clock(token.ends_at));
