@@ -19,6 +19,7 @@ pub mod lock;
 pub mod random;
 pub mod resources;
 pub mod role;
+mod serialization;
 pub mod text;
 pub mod time;
 

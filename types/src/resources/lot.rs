@@ -7,6 +7,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::Role;
 
 /// Which resources of a name are meant. The plain lot, [`Lot::PLAIN`], is unreserved, not
@@ -17,7 +19,7 @@ use crate::Role;
 pub struct Lot(Option<Arc<LotInfo>>);
 
 /// What a [`Lot`] says.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct LotInfo {
     /// The stack of reservations, the first one for the ancestor of all later ones; empty:
     /// unreserved. Each refines the one before it for a role below.
@@ -31,7 +33,7 @@ pub struct LotInfo {
 }
 
 /// One reservation of a stack.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Reservation {
     /// How it was made.
     pub kind: ReservationKind,
@@ -44,7 +46,8 @@ pub struct Reservation {
 }
 
 /// How a reservation was made.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum ReservationKind {
     /// By the agent's `--resources`; only a restart of the agent changes it.
     Static,
@@ -53,7 +56,7 @@ pub enum ReservationKind {
 }
 
 /// Which disk.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Disk {
     /// The device; `None`: the one that holds the agent's work folder.
     pub source: Option<DiskSource>,
@@ -62,7 +65,8 @@ pub struct Disk {
 }
 
 /// A disk beside the one of the agent's work folder.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum DiskSource {
     /// A folder on a disk that is shared out by amount.
     Path {
@@ -94,7 +98,7 @@ impl DiskSource {
 }
 
 /// A volume that outlives its tasks.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PersistentVolume {
     /// Unique per role on its agent.
     pub id: String,
