@@ -26,12 +26,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// is good for a week.
 const LOOKS: u32 = 48;
 
-/// What a newcomer says of himself.
+/// The former name of [`EnrollmentRequest`].
+pub use self::EnrollmentRequest as Newcomer;
+
+/// The names that a process requests for its first certificate; see [`enroll`].
 #[derive(Debug, Clone, Default)]
-pub struct Newcomer {
-    /// The names and addresses under which he serves.
+pub struct EnrollmentRequest {
+    /// The host names and IP addresses on which the process serves.
     pub hosts: Vec<String>,
-    /// What he would like to be called, where the token does not say.
+    /// The principal's name, used if the token does not set one.
     pub name: Option<String>,
 }
 
@@ -137,7 +140,10 @@ fn machine() -> Option<String> {
 ///
 /// # Errors
 /// Why not, and what to do.
-pub async fn enroll(invitation: &Invitation, newcomer: Newcomer) -> Result<Enrolled, String> {
+pub async fn enroll(
+    invitation: &Invitation,
+    newcomer: EnrollmentRequest,
+) -> Result<Enrolled, String> {
     enroll_with(None, invitation, newcomer).await
 }
 
@@ -148,7 +154,7 @@ pub async fn enroll(invitation: &Invitation, newcomer: Newcomer) -> Result<Enrol
 pub async fn enroll_as(
     kind: Kind,
     invitation: &Invitation,
-    newcomer: Newcomer,
+    newcomer: EnrollmentRequest,
 ) -> Result<Enrolled, String> {
     enroll_with(Some(kind), invitation, newcomer).await
 }
@@ -156,7 +162,7 @@ pub async fn enroll_as(
 fn enroll_with(
     kind: Option<Kind>,
     invitation: &Invitation,
-    newcomer: Newcomer,
+    newcomer: EnrollmentRequest,
 ) -> BoxFuture<'_, Result<Enrolled, String>> {
     Box::pin(async move {
         let dial = Dial::newcomer(&invitation.fingerprint).map_err(|error| error.to_string())?;

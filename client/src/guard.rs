@@ -73,9 +73,14 @@ pub const ASKED_BY: &str = "allot-asked-by";
 /// `Authorization` alone. No name begins so: a version that does not know it refuses him.
 const UNCERTIFIED: char = '@';
 
-/// Somebody who asks for something; stands beside his request.
+/// The former name of [`AuthContext`].
+pub use self::AuthContext as Door;
+
+/// The credentials of one request. Use it to authenticate the caller and check permissions.
+///
+/// A [`Guard`] creates it, and HTTP handlers get it as a request extension.
 #[derive(Debug, Clone)]
-pub struct Door {
+pub struct AuthContext {
     guard: Guard,
     peer: Option<Peer>,
     authorization: Option<String>,
@@ -84,7 +89,7 @@ pub struct Door {
     noted: Arc<Noted>,
 }
 
-/// What handling a request revealed, for [`Door::finish`].
+/// What handling a request revealed, for [`AuthContext::finish`].
 #[derive(Debug, Default)]
 struct Noted {
     /// The caller at the first check, and later news about them.
@@ -92,9 +97,12 @@ struct Noted {
     object: OnceLock<String>,
 }
 
-/// Somebody who was let in, for as long as he may.
+/// The former name of [`AccessPermit`].
+pub use self::AccessPermit as Pass;
+
+/// A permission that was granted to a caller. A long request uses it to notice revocation.
 #[derive(Debug, Clone)]
-pub struct Pass {
+pub struct AccessPermit {
     said: Option<watch::Receiver<News>>,
     right: Right,
 }
@@ -109,9 +117,9 @@ impl Guard {
         }
     }
 
-    /// Somebody who asks for something.
-    pub fn door(&self, peer: Option<&Peer>, authorization: Option<&str>) -> Door {
-        Door {
+    /// Creates the context of a request from its TLS peer and `Authorization` header.
+    pub fn door(&self, peer: Option<&Peer>, authorization: Option<&str>) -> AuthContext {
+        AuthContext {
             guard: self.clone(),
             peer: peer.cloned(),
             authorization: authorization.map(ToOwned::to_owned),
@@ -120,9 +128,9 @@ impl Guard {
         }
     }
 
-    /// Somebody who sent these headers. A process of the same program as this one is believed when
-    /// it says for whom it asks.
-    pub fn of_headers(&self, peer: Option<&Peer>, headers: &HeaderMap) -> Door {
+    /// Creates the context of an HTTP request. A peer with this process's service account may name
+    /// the original caller in [`ASKED_BY`].
+    pub fn of_headers(&self, peer: Option<&Peer>, headers: &HeaderMap) -> AuthContext {
         let text = |name: &str| headers.get(name)?.to_str().ok();
         let mut door = self.door(peer, text("authorization"));
         let Some(peer) = door
@@ -310,7 +318,7 @@ fn unknown(why: impl Into<String>) -> Status {
     Status::unauthenticated(why)
 }
 
-impl Door {
+impl AuthContext {
     fn said<'a>(
         &'a self,
         task: Option<(&'a str, &'a str)>,
@@ -352,7 +360,7 @@ impl Door {
         }
     }
 
-    /// Whether he showed a certificate, here or to the standby that asks for him.
+    /// Whether the caller presented a certificate, here or to the standby that forwarded the request.
     pub fn is_certified(&self) -> bool {
         let shown = self.peer.as_ref().map(|peer| &peer.certified);
         matches!(shown, Some(Certified::Somebody(_)))
@@ -413,10 +421,10 @@ impl Door {
         HeaderValue::try_from(named).ok()
     }
 
-    /// Who asks.
+    /// Authenticates the caller.
     ///
     /// # Errors
-    /// What he shows is worth nothing, or no master answers.
+    /// The credentials are not valid, or no master answers.
     pub async fn caller(&self) -> Result<Caller, Status> {
         let Some(said) = self.said(None).await? else {
             return Ok(Caller::anybody());
@@ -429,19 +437,24 @@ impl Door {
         }
     }
 
-    /// Whether he may do this to a task. Its framework may do everything.
+    /// Checks a permission on a task. The task's framework has all permissions.
     ///
     /// # Errors
-    /// Which right is missing, or no master answers.
-    pub async fn may(&self, right: Right, framework: &str, task: &str) -> Result<Pass, Status> {
+    /// The permission is missing, or no master answers.
+    pub async fn may(
+        &self,
+        right: Right,
+        framework: &str,
+        task: &str,
+    ) -> Result<AccessPermit, Status> {
         self.about(format!("task {task}"));
         let said = self.said(Some((framework, task))).await?;
-        let pass = Pass { said, right };
+        let pass = AccessPermit { said, right };
         pass.check()?;
         Ok(pass)
     }
 
-    /// Whether he may do this to the whole cluster, or to something in it.
+    /// Checks a permission on the cluster or on an object in it.
     ///
     /// # Errors
     /// As [`Self::may`].
@@ -481,7 +494,7 @@ fn refused(caller: &Caller, why: &Denied) -> Status {
     }
 }
 
-impl Pass {
+impl AccessPermit {
     fn check(&self) -> Result<(), Status> {
         let Some(said) = &self.said else {
             return Ok(());
@@ -506,7 +519,7 @@ impl Pass {
         checked.map_err(|why| refused(&said.caller, &why))
     }
 
-    /// Returns when he may no more, with the reason.
+    /// Returns the reason once the permission is revoked.
     pub async fn is_over(mut self) -> Status {
         loop {
             if let Err(status) = self.check() {

@@ -10,7 +10,7 @@ use allotment_types::{
 };
 use bytes::Bytes;
 
-use crate::wants::{Demand, Pending, Wants};
+use crate::wants::{Demand, OfferRequirements, Pending};
 
 pub use allotment_proto::mesos::task_status::{Reason, Source};
 pub use allotment_proto::mesos::{
@@ -52,7 +52,7 @@ pub enum Event {
         /// Which.
         executor: ExecutorId,
         /// What.
-        news: ExecutorNews,
+        news: ExecutorEvent,
     },
     /// A call was refused and had no effect.
     Rejected {
@@ -96,12 +96,16 @@ impl Event {
     }
 }
 
-/// What is heard of an executor. None of it is repeated, so it may get lost.
+/// The former name of [`ExecutorEvent`].
+pub use self::ExecutorEvent as ExecutorNews;
+
+/// An event from an executor. Delivery is best effort: a lost event is not sent again.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ExecutorNews {
-    /// It said something.
+pub enum ExecutorEvent {
+    /// The executor sent a message to the framework.
     Message(Bytes),
-    /// It is gone; its tasks have updates of their own. As `wait` returns it, where it ran.
+    /// The executor exited, with its raw `wait` status if it started. Its tasks get their own
+    /// status updates.
     Ended(Option<i32>),
 }
 
@@ -304,7 +308,7 @@ pub enum Call {
         /// The roles to take offers in.
         roles: Vec<Role>,
         /// What to be offered in them.
-        wants: Wants,
+        wants: OfferRequirements,
     },
     /// The framework will have left these agents in time.
     AcceptInverse {

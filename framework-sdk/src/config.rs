@@ -10,7 +10,7 @@ use allotment_proto::mesos;
 use allotment_security::Credentials;
 use allotment_types::{FrameworkId, Role};
 
-use crate::wants::{Capability, Wants};
+use crate::wants::{Capability, OfferRequirements};
 use crate::wire;
 
 /// The most master addresses: five masters and room for a move.
@@ -43,7 +43,7 @@ pub struct Config {
     /// Where people look at the framework, `http://...`.
     pub webui_url: Option<String>,
     /// Which offers to want.
-    pub wants: Wants,
+    pub wants: OfferRequirements,
     /// What the framework can deal with beside the usual.
     pub capabilities: BTreeSet<Capability>,
     /// Subscribe without wanting offers, until [`crate::Call::Revive`].
@@ -65,7 +65,7 @@ impl Default for Config {
             framework_id: None,
             failover_timeout: FAILOVER_TIMEOUT,
             webui_url: None,
-            wants: Wants::default(),
+            wants: OfferRequirements::default(),
             capabilities: BTreeSet::new(),
             suppressed: false,
             events_max: 4096,

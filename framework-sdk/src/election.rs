@@ -61,17 +61,21 @@ pub fn check_lease(given: Duration) -> Result<(), LeaseError> {
     }
 }
 
-/// What is competed for, and as whom.
+/// The former name of [`ElectionConfig`].
+pub use self::ElectionConfig as Terms;
+
+/// The settings of one process in an [`Election`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Terms {
-    /// The key of the store; one per thing to lead.
+pub struct ElectionConfig {
+    /// The store key that holds the leader's lease. All candidates use the same key.
     pub key: String,
-    /// How long leadership stays with a process that is not heard of: the longest time without a
-    /// leader after a machine dies. 10 s outlast a change of the leading master.
+    /// How long a leader keeps its lease without renewing it. This bounds the time without a
+    /// leader after a machine fails. 10 s outlast a master failover.
     pub lease: Duration,
-    /// Where this process serves, for the others.
+    /// The URL of this process, which standbys get while it leads.
     pub url: String,
-    /// There are no others, by some other means: leadership is taken from whoever holds it.
+    /// Takes the lease from its holder at once. Set it only if something else, such as a lock,
+    /// guarantees that no other candidate runs.
     pub alone: bool,
 }
 
@@ -84,14 +88,17 @@ pub struct Candidate {
     pub process: String,
 }
 
-/// How things stand for this process.
+/// The former name of [`LeaderState`].
+pub use self::LeaderState as Standing;
+
+/// The state of an [`Election`], as this process sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
-    /// Nobody is known to lead, and why; also after leadership was lost.
+pub enum LeaderState {
+    /// No leader is known, for the given reason. This is also the state after losing leadership.
     Unknown(String),
-    /// Another leads.
+    /// Another process is the leader.
     Follows(Candidate),
-    /// This process leads.
+    /// This process is the leader.
     Leads,
 }
 
@@ -107,10 +114,10 @@ enum Order {
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
-/// use allotment_framework_sdk::{Election, Standing, Store, Terms};
+/// use allotment_framework_sdk::{Election, LeaderState, Store, ElectionConfig};
 ///
 /// let store = Store::new(&["127.0.0.1:5050".to_owned()], "counter")?;
-/// let mut election = Election::start(store, Terms {
+/// let mut election = Election::start(store, ElectionConfig {
 ///     key: "leader".to_owned(),
 ///     lease: Duration::from_secs(10),
 ///     url: "http://127.0.0.1:7000".to_owned(),
@@ -118,24 +125,24 @@ enum Order {
 /// });
 /// loop {
 ///     match election.changed().await {
-///         Standing::Leads => println!("begin to count"),
-///         Standing::Follows(leader) => println!("{} counts", leader.url),
-///         Standing::Unknown(reason) => println!("stop: {reason}"),
+///         LeaderState::Leads => println!("begin to count"),
+///         LeaderState::Follows(leader) => println!("{} counts", leader.url),
+///         LeaderState::Unknown(reason) => println!("stop: {reason}"),
 ///     }
 /// }
 /// # }
 /// ```
 #[derive(Debug)]
 pub struct Election {
-    standing: watch::Receiver<Standing>,
+    standing: watch::Receiver<LeaderState>,
     orders: mpsc::Sender<Order>,
     task: JoinHandle<()>,
 }
 
 impl Election {
     /// Begins to compete, over a key of `store`.
-    pub fn start(store: Store, terms: Terms) -> Self {
-        let unknown = Standing::Unknown("the masters have not been contacted yet".to_owned());
+    pub fn start(store: Store, terms: ElectionConfig) -> Self {
+        let unknown = LeaderState::Unknown("the masters have not been contacted yet".to_owned());
         let (publish, standing) = watch::channel(unknown);
         let (orders, received) = mpsc::channel(1);
         let own = process::own(terms.url.clone());
@@ -155,17 +162,17 @@ impl Election {
     }
 
     /// How things stand now.
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> LeaderState {
         self.standing.borrow().clone()
     }
 
     /// Whether this process leads now.
     pub fn leads(&self) -> bool {
-        *self.standing.borrow() == Standing::Leads
+        *self.standing.borrow() == LeaderState::Leads
     }
 
     /// Waits until things stand differently than when this was called last, and says how.
-    pub async fn changed(&mut self) -> Standing {
+    pub async fn changed(&mut self) -> LeaderState {
         if self.standing.changed().await.is_err() {
             return std::future::pending().await;
         }
@@ -174,13 +181,13 @@ impl Election {
 
     /// Waits until this process does not lead, and says why: at once when it does not.
     pub async fn lost(&mut self) -> String {
-        match self.standing.wait_for(|s| *s != Standing::Leads).await {
+        match self.standing.wait_for(|s| *s != LeaderState::Leads).await {
             Ok(standing) => match &*standing {
-                Standing::Unknown(reason) => reason.clone(),
-                Standing::Follows(leader) => {
+                LeaderState::Unknown(reason) => reason.clone(),
+                LeaderState::Follows(leader) => {
                     format!("the process at {} is now the leader", leader.url)
                 }
-                Standing::Leads => String::new(),
+                LeaderState::Leads => String::new(),
             },
             Err(_) => "the election has stopped".to_owned(),
         }
@@ -188,9 +195,9 @@ impl Election {
 
     /// Waits until another process leads, and says which: at once when one does.
     pub async fn follows(&mut self) -> Candidate {
-        let follows = |s: &Standing| matches!(s, Standing::Follows(_));
+        let follows = |s: &LeaderState| matches!(s, LeaderState::Follows(_));
         let leader = match self.standing.wait_for(follows).await.as_deref() {
-            Ok(Standing::Follows(leader)) => Some(leader.clone()),
+            Ok(LeaderState::Follows(leader)) => Some(leader.clone()),
             Ok(_) | Err(_) => None,
         };
         match leader {
@@ -250,11 +257,11 @@ enum End {
 
 struct Contest {
     store: Store,
-    terms: Terms,
+    terms: ElectionConfig,
     own: allot::Candidate,
     value: Bytes,
     clock: Clock,
-    standing: watch::Sender<Standing>,
+    standing: watch::Sender<LeaderState>,
 }
 
 type Orders = mpsc::Receiver<Order>;
@@ -275,7 +282,7 @@ impl Contest {
             match self.lead(held, &mut orders).await {
                 End::Lost(reason) => {
                     warn!(reason, "leadership lost");
-                    self.standing.send_replace(Standing::Unknown(reason));
+                    self.standing.send_replace(LeaderState::Unknown(reason));
                 }
                 End::Abdicated => {
                     if let Err(done) = pause(COURTESY, &mut orders).await {
@@ -318,8 +325,8 @@ impl Contest {
                 Attempt::Failed(reason) => {
                     // Whoever led when the masters were last heard of probably does still.
                     self.standing.send_if_modified(|standing| {
-                        let new = Standing::Unknown(reason);
-                        let news = !matches!(standing, Standing::Follows(_)) && *standing != new;
+                        let new = LeaderState::Unknown(reason);
+                        let news = !matches!(standing, LeaderState::Follows(_)) && *standing != new;
                         if news {
                             *standing = new;
                         }
@@ -333,7 +340,7 @@ impl Contest {
     }
 
     fn follow(&self, leader: &allot::Candidate) {
-        let new = Standing::Follows(Candidate {
+        let new = LeaderState::Follows(Candidate {
             url: leader.url.clone(),
             process: leader.process.clone(),
         });
@@ -444,7 +451,7 @@ impl Contest {
         let mut problem = "the masters responded too late".to_owned();
         // An answer that took as long as the lease is worth nothing.
         if self.clock.now() < held.until {
-            self.standing.send_replace(Standing::Leads);
+            self.standing.send_replace(LeaderState::Leads);
         }
         loop {
             let renewed = tokio::select! {
@@ -455,7 +462,7 @@ impl Contest {
                 Some(order) = orders.recv() => match order {
                     Order::Abdicate(done) => {
                         let reason = "this process stepped down".to_owned();
-                        self.standing.send_replace(Standing::Unknown(reason));
+                        self.standing.send_replace(LeaderState::Unknown(reason));
                         self.give_up().await;
                         let _ = done.send(true);
                         return End::Abdicated;

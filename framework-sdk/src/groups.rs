@@ -47,7 +47,7 @@ pub fn replace_files(agent: AgentId, executor: ExecutorId, request: &ReplaceFile
     }
 }
 
-/// Reads a [`crate::ExecutorNews::Message`] of the default executor.
+/// Reads a [`crate::ExecutorEvent::Message`] of the default executor.
 pub fn files_replaced(data: &[u8]) -> Option<FilesReplaced> {
     FilesReplaced::decode(data).ok()
 }

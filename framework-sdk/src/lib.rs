@@ -65,7 +65,7 @@ pub use allotment_types::{
     TaskId, Timestamp, Value,
 };
 pub use api::{
-    Attribute, AttributeValue, Call, Command, Ending, Event, Executor, ExecutorNews, FaultDomain,
+    Attribute, AttributeValue, Call, Command, Ending, Event, Executor, ExecutorEvent, FaultDomain,
     InverseOffer, Offer, Operation, Reason, Source, Task, TaskState, TerminalSize, Unavailability,
     Update, Uri,
 };
@@ -73,10 +73,15 @@ pub use bytes::Bytes;
 pub use cluster::Cluster;
 pub use config::{Config, ConfigError};
 pub use driver::{Ended, Handle, Scheduler};
-pub use election::{Candidate, Election, LeaseError, Standing, Terms};
+pub use election::{Candidate, Election, ElectionConfig, LeaderState, LeaseError};
 pub use executor_data::ExecutorData;
 pub use extras::Extras;
 pub use plan::Plan;
 pub use sandbox::{Sandbox, SandboxEntry, SandboxError, Sandboxes, SandboxesError};
 pub use store::{Entry, Expected, Store, StoreError, StoreOp, Watch, WatchEvent};
-pub use wants::{Capability, Demand, Pending, Wants};
+pub use wants::{Capability, Demand, OfferRequirements, Pending};
+
+// Former names.
+pub use api::ExecutorNews;
+pub use election::{Standing, Terms};
+pub use wants::Wants;

@@ -59,21 +59,24 @@ pub struct Window {
 /// A byte of a file, to read on from after a connection broke.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Position {
-    /// Which file, as [`SandboxEntry::file`] or an earlier [`Piece`] named it; `None`: the one
+    /// Which file, as [`SandboxEntry::file`] or an earlier [`FileChunk`] named it; `None`: the one
     /// that has the name now.
     pub file: Option<u64>,
     /// The byte in it.
     pub offset: u64,
 }
 
-/// A part of a followed file.
+/// The former name of [`FileChunk`].
+pub use self::FileChunk as Piece;
+
+/// A chunk of a sandbox file that is read or followed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Piece {
-    /// What was written.
+pub struct FileChunk {
+    /// The contents.
     pub bytes: Bytes,
-    /// Where the next piece begins, unless the file is rotated.
+    /// The position of the next chunk, unless the file is rotated.
     pub next: Position,
-    /// Something before it may be missing: it was rotated and deleted before it was read.
+    /// Data before this chunk may be missing, because a rotated file was deleted unread.
     pub gap: bool,
 }
 
@@ -130,15 +133,17 @@ impl Sandbox {
     ///
     /// # Errors
     /// [`SandboxError`], here or as the last item of the stream; after
-    /// [`SandboxError::Unavailable`] go on from [`Piece::next`] of the last piece.
+    /// [`SandboxError::Unavailable`] go on from [`FileChunk::next`] of the last chunk.
     pub async fn follow(
         &self,
         framework: &FrameworkId,
         task: &TaskId,
         path: &str,
         from: Position,
-    ) -> Result<impl Stream<Item = Result<Piece, SandboxError>> + Send + Unpin + use<>, SandboxError>
-    {
+    ) -> Result<
+        impl Stream<Item = Result<FileChunk, SandboxError>> + Send + Unpin + use<>,
+        SandboxError,
+    > {
         let request = allot::SandboxReadRequest {
             framework_id: framework.to_string(),
             task_id: task.to_string(),
@@ -158,7 +163,7 @@ impl Sandbox {
     ) -> BoxFuture<
         '_,
         Result<
-            impl Stream<Item = Result<Piece, SandboxError>> + Send + Unpin + use<>,
+            impl Stream<Item = Result<FileChunk, SandboxError>> + Send + Unpin + use<>,
             SandboxError,
         >,
     > {
@@ -185,7 +190,7 @@ impl Sandbox {
                     file: chunk.file,
                     offset: due + chunk.data.len() as u64,
                 };
-                Ok(Piece {
+                Ok(FileChunk {
                     gap: chunk.gap(),
                     bytes: chunk.data,
                     next: at,

@@ -22,8 +22,8 @@
 
 use std::sync::Arc;
 
-pub use allotment_client::enroll::{Enrolled, Newcomer, enroll, keep};
-pub use allotment_client::guard::{ASKED_BY, Door, Guard, Pass};
+pub use allotment_client::enroll::{Enrolled, EnrollmentRequest, Newcomer, enroll, keep};
+pub use allotment_client::guard::{ASKED_BY, AccessPermit, AuthContext, Door, Guard, Pass};
 pub use allotment_client::secrets::SecretReader;
 pub use allotment_security::credentials::Material;
 pub use allotment_security::dial::Dial;

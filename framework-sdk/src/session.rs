@@ -37,7 +37,7 @@ use crate::extras::Extras;
 use crate::launched::Launched;
 use crate::offered::Offered;
 use crate::plan::{Plan, SharedPlan};
-use crate::wants::Wants;
+use crate::wants::OfferRequirements;
 use acknowledged::Acknowledged;
 use connection::Link;
 
@@ -131,7 +131,7 @@ pub struct Session {
     /// The framework wants to be gone; kept until the master confirmed it.
     tearing_down: bool,
     /// What the framework wants to be offered.
-    wants: Wants,
+    wants: OfferRequirements,
     offers: Offered,
     /// What the framework's author should know, until somebody asks for it.
     warning: Option<String>,

@@ -41,7 +41,7 @@ use bytes::Bytes;
 use crate::api::{
     Call, Event, InverseOffer, Offer, Operation, Task, TaskState, Unavailability, Update,
 };
-use crate::wants::{Demand, Pending, Wants};
+use crate::wants::{Demand, OfferRequirements, Pending};
 use crate::wire;
 
 mod executors;
@@ -72,7 +72,7 @@ pub struct Harness<F> {
     suppressed: bool,
     demands: BTreeMap<Role, Demand>,
     pending: Option<Vec<Pending>>,
-    wants: Wants,
+    wants: OfferRequirements,
     asked_to_leave: BTreeMap<OfferId, AgentId>,
     leaving: BTreeMap<AgentId, bool>,
     torn_down: bool,
@@ -108,7 +108,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
             suppressed: false,
             demands: BTreeMap::new(),
             pending: None,
-            wants: Wants::default(),
+            wants: OfferRequirements::default(),
             asked_to_leave: BTreeMap::new(),
             leaving: BTreeMap::new(),
             torn_down: false,
@@ -224,7 +224,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
     }
 
     /// What the framework wants to be offered, as it said last.
-    pub fn wants(&self) -> &Wants {
+    pub fn wants(&self) -> &OfferRequirements {
         &self.wants
     }
 

@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 
 use allotment_types::{Fixed, Name, Resources, Role};
 
-/// What a framework wants in its roles; the default wants anything from anywhere.
+/// The former name of [`OfferRequirements`].
+pub use self::OfferRequirements as Wants;
+
+/// The conditions that offers must meet, for each role. The default adds none.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Wants {
-    /// By role, which agents it wants offers of; a role that is missing: of all.
+pub struct OfferRequirements {
+    /// The offer constraints of each role. A role without an entry gets offers from all agents.
     pub constraints: BTreeMap<Role, Constraints>,
-    /// By role, the smallest offers that are worth anything: at least all amounts of any one of
-    /// these. A role that is missing: what the cluster is configured to; an empty list: anything.
+    /// The minimum offer sizes of each role. An offer must contain all amounts of at least one
+    /// entry. A missing role uses the cluster's setting, and an empty list allows any size.
     pub min_allocatable: BTreeMap<Role, Vec<BTreeMap<Name, Fixed>>>,
 }
 

@@ -15,11 +15,11 @@ use http::{Method, Uri};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::{Door, NO_MASTER, News, answered};
+use super::{AuthContext, NO_MASTER, News, answered};
 
 /// A request whose access key exists and whose signature is yet to be verified.
 pub struct SignedRequest<'a> {
-    door: &'a Door,
+    door: &'a AuthContext,
     method: &'a Method,
     signature: Signature<'a>,
     scope: SigningScope,
@@ -29,7 +29,7 @@ pub struct SignedRequest<'a> {
     unproven: Option<Vec<u8>>,
 }
 
-impl Door {
+impl AuthContext {
     /// Whether the request has to be authenticated by its signature: it has one and no
     /// certificate, and the cluster is secured.
     pub fn is_signed(&self, head: &Parts) -> bool {
@@ -106,13 +106,13 @@ impl SignedRequest<'_> {
     ///
     /// # Errors
     /// The signature does not match, or the key has just been revoked.
-    pub fn verify(mut self, uri: &Uri, body: &[u8]) -> Result<Door, Status> {
+    pub fn verify(mut self, uri: &Uri, body: &[u8]) -> Result<AuthContext, Status> {
         let key = self.signing_key()?;
         let verified = self.signature.verify(&key, self.method, uri, body);
         verified.map_err(denied)?;
         self.unproven = None;
         self.door.note(&self.said);
-        Ok(Door {
+        Ok(AuthContext {
             signer: Some(Arc::new(std::mem::take(&mut self.scope))),
             ..self.door.clone()
         })

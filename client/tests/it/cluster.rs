@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_client::enroll::{Newcomer, enroll, leader_known_to};
+use allotment_client::enroll::{EnrollmentRequest, enroll, leader_known_to};
 use allotment_proto::allot;
 use allotment_proto::allot::access_client::AccessClient;
 use allotment_proto::allot::change_access_request::Change;
@@ -69,7 +69,9 @@ impl Cluster {
             ..allot::MakeToken::default()
         }));
         let invitation = token.await.parse().unwrap();
-        let enrolled = enroll(&invitation, Newcomer::default()).await.unwrap();
+        let enrolled = enroll(&invitation, EnrollmentRequest::default())
+            .await
+            .unwrap();
         Credentials::new(enrolled.material).unwrap()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use allotment_client::guard::{ASKED_BY, Door, Guard};
+use allotment_client::guard::{ASKED_BY, AuthContext, Guard};
 use allotment_proto::allot;
 use allotment_proto::allot::change_access_request::Change;
 use allotment_security::verify::Worthless;
@@ -36,7 +36,7 @@ impl Site {
         }
     }
 
-    fn door(&self, who: &Credentials) -> Door {
+    fn door(&self, who: &Credentials) -> AuthContext {
         self.guard.door(Some(&peer(Some(who))), None)
     }
 
@@ -50,7 +50,12 @@ impl Site {
     }
 
     /// The request at `door`, after the holder of `by` has forwarded it.
-    fn forwarded(&self, door: &Door, by: &Credentials, authorization: Option<&str>) -> Door {
+    fn forwarded(
+        &self,
+        door: &AuthContext,
+        by: &Credentials,
+        authorization: Option<&str>,
+    ) -> AuthContext {
         let mut headers = HeaderMap::new();
         headers.insert(ASKED_BY, door.asked_by().unwrap());
         if let Some(authorization) = authorization {
@@ -74,12 +79,12 @@ fn of_alice(right: &str) -> allot::ChangeRights {
     }
 }
 
-async fn runs_in(door: &Door, role: &str) -> Result<(), Code> {
+async fn runs_in(door: &AuthContext, role: &str) -> Result<(), Code> {
     let checked = door.may_in(Right::Run, Object::Role(role)).await;
     checked.map_err(|status| status.code())
 }
 
-async fn name_at(door: &Door) -> Option<String> {
+async fn name_at(door: &AuthContext) -> Option<String> {
     door.caller().await.unwrap().name().map(ToOwned::to_owned)
 }
 

@@ -17,7 +17,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use super::config::Config;
 use super::failure::Failure;
-use crate::security::{ASKED_BY, Door, Kind, Pool, sigv4};
+use crate::security::{ASKED_BY, AuthContext, Kind, Pool, sigv4};
 
 /// A leader that takes longer to accept a connection is stopped, cut off or gone.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -109,7 +109,7 @@ impl Forwarder {
     pub(super) fn send<'a>(
         &'a self,
         leader: &'a str,
-        door: &'a Door,
+        door: &'a AuthContext,
         (head, target): (&'a Parts, &'a Uri),
         body: Bytes,
     ) -> BoxFuture<'a, Result<Response, Unanswered>> {

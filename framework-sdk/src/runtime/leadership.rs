@@ -16,9 +16,9 @@ use super::handle::Handle;
 use super::process::{Leader, Process, Status};
 use super::running::stop_requested;
 use super::service::{Service, Term};
-use super::storage::{Opening, Storage, StorageError};
+use super::storage::{Storage, StorageContext, StorageError};
 use crate::clock::wall_clock;
-use crate::{Election, Standing, Terms, default_role};
+use crate::{Election, ElectionConfig, LeaderState, default_role};
 
 /// How long a process with a locked storage waits for the election before the lock alone decides.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +39,7 @@ pub(super) async fn run<S: Service>(
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     let config = &process.config;
-    let terms = Terms {
+    let terms = ElectionConfig {
         key: config.election_key.clone(),
         lease: config.leader_lease,
         url: process.url.clone(),
@@ -68,14 +68,14 @@ async fn take_part<S: Service>(
         }
         retry = None;
         match election.standing() {
-            Standing::Follows(leader) => {
+            LeaderState::Follows(leader) => {
                 if !is_locked {
                     learn_role(process).await;
                 }
                 process.set_status(Status::Standby(leader.url));
             }
-            Standing::Unknown(reason) if !is_locked => process.set_blocked(&reason),
-            Standing::Leads | Standing::Unknown(_) => {
+            LeaderState::Unknown(reason) if !is_locked => process.set_blocked(&reason),
+            LeaderState::Leads | LeaderState::Unknown(_) => {
                 let asked = match lead(process, location, election, stop).await? {
                     End::Stopped => return Ok(()),
                     End::Locked(reason) => {
@@ -94,7 +94,7 @@ async fn take_part<S: Service>(
                 if let Some(asked) = asked {
                     let _gone = asked.send(());
                 }
-                if is_locked && !matches!(election.standing(), Standing::Follows(_)) {
+                if is_locked && !matches!(election.standing(), LeaderState::Follows(_)) {
                     tokio::time::sleep(LOCK_COURTESY).await;
                 }
                 // Otherwise the election changed during the term, and says so only once.
@@ -161,7 +161,7 @@ async fn load<S: Service>(
     process: &Arc<Process<S>>,
     location: &LocationOf<S>,
 ) -> Result<Driver<S>, StorageError> {
-    let opening = Opening {
+    let opening = StorageContext {
         store: &process.store,
         role: &process.role,
         on_wait: &|reason| process.set_blocked(reason),

@@ -18,11 +18,11 @@ use super::forward::{Unanswered, read_body};
 use super::process::{Leader, Location, Process, Status};
 use super::service::Service;
 use super::signature;
-use crate::security::{Door, Object, Peer, Right, refuse_foreign_pages};
+use crate::security::{AuthContext, Object, Peer, Right, refuse_foreign_pages};
 
 /// Who may use a route on a secured cluster.
 ///
-/// Every handler can extract `Extension<Door>`. Unless the route is [`Self::Public`] or
+/// Every handler can extract `Extension<AuthContext>`. Unless the route is [`Self::Public`] or
 /// [`Self::Token`], it can also extract `Extension<Caller>`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
@@ -260,7 +260,7 @@ enum Forwarded<S: Service> {
 /// the request.
 async fn forward<S: Service>(
     process: &Process<S>,
-    door: &Door,
+    door: &AuthContext,
     head: &Parts,
     body: &mut Body,
 ) -> Result<Forwarded<S>, Failure> {
@@ -316,7 +316,7 @@ impl<S: Service> Rule<S> {
     async fn authorize(
         &self,
         leader: Option<Leader<S>>,
-        door: &mut Door,
+        door: &mut AuthContext,
         head: &mut Parts,
         body: &mut Body,
     ) -> Result<(), Failure> {

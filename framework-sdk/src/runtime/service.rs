@@ -15,7 +15,7 @@ use super::metrics::Metric;
 use super::process::{Leader, Process};
 use super::routes::{Access, Routes, Scope};
 use super::storage::Storage;
-use crate::security::{Door, Right};
+use crate::security::{AuthContext, Right};
 use crate::{Scheduler, Task};
 
 /// A framework's edge. One value lives as long as the process.
@@ -117,8 +117,8 @@ pub trait Service: Sized + Send + Sync + 'static {
         _process: &Process<Self>,
         _state: &Self::State,
         _request: &Parts,
-        door: Door,
-    ) -> Result<Door, Failure> {
+        door: AuthContext,
+    ) -> Result<AuthContext, Failure> {
         Ok(door)
     }
 

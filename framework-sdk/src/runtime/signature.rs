@@ -10,11 +10,11 @@ use super::process::Process;
 use super::routes::Target;
 use super::service::Service;
 use crate::clock::wall_clock;
-use crate::security::{Door, Peer};
+use crate::security::{AuthContext, Peer};
 
 impl<S: Service> Process<S> {
     /// Returns the door of the owner of the access key that signed this request. Call it before
-    /// [`Door::caller`], so that the audit record names the owner.
+    /// [`AuthContext::caller`], so that the audit record names the owner.
     ///
     /// Returns `door` unchanged if the request is unsigned or has a client certificate, or if the
     /// cluster is not secured.
@@ -25,10 +25,10 @@ impl<S: Service> Process<S> {
     /// [`EXPIRED`](crate::security::sigv4::EXPIRED), or 503 if no master answers.
     pub async fn verify_signature(
         &self,
-        door: Door,
+        door: AuthContext,
         head: &Parts,
         body: &[u8],
-    ) -> Result<Door, Failure> {
+    ) -> Result<AuthContext, Failure> {
         if !door.is_signed(head) {
             return Ok(door);
         }
@@ -37,14 +37,14 @@ impl<S: Service> Process<S> {
     }
 }
 
-/// Verifies a request that [is signed](Door::is_signed), and puts its body back. An unknown key is
+/// Verifies a request that [is signed](AuthContext::is_signed), and puts its body back. An unknown key is
 /// rejected before the body is read.
 pub(super) async fn verify(
-    door: &Door,
+    door: &AuthContext,
     head: &Parts,
     body: &mut Body,
     limit: usize,
-) -> Result<Door, Failure> {
+) -> Result<AuthContext, Failure> {
     let signed = door.signed(head, wall_clock()).await?;
     let bytes = read_body(&head.headers, std::mem::take(body), limit).await?;
     let owner = signed.verify(Target::of(head), &bytes)?;

@@ -18,8 +18,11 @@ pub enum StorageError {
     Fatal(#[from] anyhow::Error),
 }
 
-/// What [`Storage::open`] can use.
-pub struct Opening<'a> {
+/// The former name of [`StorageContext`].
+pub use self::StorageContext as Opening;
+
+/// The runtime's services for [`Storage::open`].
+pub struct StorageContext<'a> {
     /// The framework's namespace in the masters' store.
     pub store: &'a Store,
     /// The framework's role. `open` chooses it and persists the choice.
@@ -28,9 +31,9 @@ pub struct Opening<'a> {
     pub on_wait: &'a (dyn Fn(&str) + Sync),
 }
 
-impl std::fmt::Debug for Opening<'_> {
+impl std::fmt::Debug for StorageContext<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Opening").finish_non_exhaustive()
+        f.debug_struct("StorageContext").finish_non_exhaustive()
     }
 }
 
@@ -50,7 +53,7 @@ pub trait Storage: Sized + Send + 'static {
     /// Takes the storage over and reads it.
     fn open(
         location: &Self::Location,
-        opening: Opening<'_>,
+        opening: StorageContext<'_>,
     ) -> impl Future<Output = Result<(Self, Self::Stored), StorageError>> + Send;
 
     /// Makes the groups durable. Each group is atomic, and none is durable before an earlier one.
@@ -99,7 +102,10 @@ impl<R: Into<KeyValue> + Send + 'static> Storage for Replicated<R> {
 
     const IS_LOCKED: bool = false;
 
-    async fn open((): &(), opening: Opening<'_>) -> Result<(Self, Self::Stored), StorageError> {
+    async fn open(
+        (): &(),
+        opening: StorageContext<'_>,
+    ) -> Result<(Self, Self::Stored), StorageError> {
         let (mut fence, mut entries) = Fence::open(opening.store.clone(), opening.on_wait).await?;
         if let Some(name) = opening.role.choose_from(&mut entries) {
             let choice = (default_role::KEY.to_owned(), Some(name));

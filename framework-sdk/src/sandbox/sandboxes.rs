@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use tonic::transport::Channel;
 
-use super::{Piece, Position, Sandbox, SandboxEntry, SandboxError, Window};
+use super::{FileChunk, Position, Sandbox, SandboxEntry, SandboxError, Window};
 use crate::cluster::{Cluster, Place};
 use crate::config::ConfigError;
 
@@ -111,7 +111,7 @@ impl Sandboxes {
     ///
     /// # Errors
     /// [`SandboxesError`], here or as the last item of the stream; after
-    /// [`SandboxesError::Away`] go on from [`Piece::next`] of the last piece.
+    /// [`SandboxesError::Away`] go on from [`FileChunk::next`] of the last chunk.
     pub async fn follow(
         &self,
         agent: &AgentId,
@@ -120,7 +120,7 @@ impl Sandboxes {
         path: &str,
         from: Position,
     ) -> Result<
-        impl Stream<Item = Result<Piece, SandboxesError>> + Send + Unpin + use<>,
+        impl Stream<Item = Result<FileChunk, SandboxesError>> + Send + Unpin + use<>,
         SandboxesError,
     > {
         let follow = |sandbox: Sandbox| async move {

@@ -10,7 +10,7 @@ use super::connection::Link;
 use super::{Effect, Session};
 use crate::api::{Call, Event, Operation, Task, Update};
 use crate::carve;
-use crate::wants::Wants;
+use crate::wants::OfferRequirements;
 use crate::wire;
 
 impl Session {
@@ -41,7 +41,7 @@ impl Session {
     }
 
     /// Takes over what the framework wants from now on, for this subscription and later ones.
-    fn want(&mut self, roles: &[Role], wants: &Wants) {
+    fn want(&mut self, roles: &[Role], wants: &OfferRequirements) {
         self.roles = roles.to_vec();
         self.wants = wants.clone();
         self.info.roles = roles.iter().map(|role| role.as_str().to_owned()).collect();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use allotment_proto::{convert, mesos, scheduler};
 use allotment_types::{AgentId, ExecutorId};
 
-use crate::api::{Command, Event, Executor, ExecutorNews, Task, Uri};
+use crate::api::{Command, Event, Executor, ExecutorEvent, Task, Uri};
 
 /// Writes an executor.
 pub(crate) fn executor(executor: &Executor) -> mesos::ExecutorInfo {
@@ -124,7 +124,7 @@ pub(crate) fn message(wire: scheduler::event::Message) -> Result<Event, String> 
     news(
         &wire.agent_id,
         &wire.executor_id,
-        ExecutorNews::Message(wire.data),
+        ExecutorEvent::Message(wire.data),
     )
 }
 
@@ -135,7 +135,7 @@ pub(crate) fn message(wire: scheduler::event::Message) -> Result<Event, String> 
 pub(crate) fn failure(wire: &scheduler::event::Failure) -> Result<Event, String> {
     let agent = wire.agent_id.as_ref().ok_or("it has no agent ID")?;
     match &wire.executor_id {
-        Some(executor) => news(agent, executor, ExecutorNews::Ended(wire.status)),
+        Some(executor) => news(agent, executor, ExecutorEvent::Ended(wire.status)),
         None => {
             let agent = AgentId::try_from(agent).map_err(|error| error.to_string())?;
             Ok(Event::AgentLost(agent))
@@ -146,7 +146,7 @@ pub(crate) fn failure(wire: &scheduler::event::Failure) -> Result<Event, String>
 fn news(
     agent: &mesos::AgentId,
     executor: &mesos::ExecutorId,
-    news: ExecutorNews,
+    news: ExecutorEvent,
 ) -> Result<Event, String> {
     Ok(Event::Executor {
         agent: AgentId::try_from(agent).map_err(|error| error.to_string())?,

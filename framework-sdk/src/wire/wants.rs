@@ -9,10 +9,12 @@ use allotment_proto::{allot, convert, mesos, scheduler};
 use allotment_types::{AgentId, Fixed, Name, OfferId, Role, Timestamp};
 
 use crate::api::{InverseOffer, Operation, Unavailability};
-use crate::wants::{Constraint, Constraints, Demand, Pending, Predicate, Selector, Wants};
+use crate::wants::{
+    Constraint, Constraints, Demand, OfferRequirements, Pending, Predicate, Selector,
+};
 
 /// Writes constraints; `None` when there are none.
-pub(crate) fn constraints(wants: &Wants) -> Option<scheduler::OfferConstraints> {
+pub(crate) fn constraints(wants: &OfferRequirements) -> Option<scheduler::OfferConstraints> {
     if wants.constraints.is_empty() {
         return None;
     }
@@ -64,7 +66,7 @@ fn constraint(constraint: &Constraint) -> scheduler::AttributeConstraint {
 }
 
 /// Writes the smallest useful offers.
-pub(crate) fn offer_filters(wants: &Wants) -> BTreeMap<String, mesos::OfferFilters> {
+pub(crate) fn offer_filters(wants: &OfferRequirements) -> BTreeMap<String, mesos::OfferFilters> {
     use mesos::offer_filters::{MinAllocatableResources, ResourceQuantities};
     let quantities = |amounts: &BTreeMap<Name, Fixed>| ResourceQuantities {
         quantities: amounts

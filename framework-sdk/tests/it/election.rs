@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use allotment_framework_sdk::{Election, Expected, Standing, Store, StoreOp, Terms, WatchEvent};
+use allotment_framework_sdk::{
+    Election, ElectionConfig, Expected, LeaderState, Store, StoreOp, WatchEvent,
+};
 use allotment_proto::allot;
 use prost::Message as _;
 
@@ -23,8 +25,8 @@ pub(crate) fn store(master: &allotment_master::Running) -> Store {
     Store::new(&[master.url().to_owned()], "tested").unwrap()
 }
 
-fn terms(name: &str, lease: Duration) -> Terms {
-    Terms {
+fn terms(name: &str, lease: Duration) -> ElectionConfig {
+    ElectionConfig {
         key: KEY.to_owned(),
         lease,
         url: format!("http://{name}:1"),
@@ -34,7 +36,7 @@ fn terms(name: &str, lease: Duration) -> Terms {
 
 const LONG: Duration = Duration::from_secs(3600);
 
-async fn becomes(election: &mut Election, wanted: impl Fn(&Standing) -> bool) -> Standing {
+async fn becomes(election: &mut Election, wanted: impl Fn(&LeaderState) -> bool) -> LeaderState {
     let waited = async {
         loop {
             let standing = election.standing();
@@ -49,14 +51,14 @@ async fn becomes(election: &mut Election, wanted: impl Fn(&Standing) -> bool) ->
 }
 
 async fn leads(election: &mut Election) {
-    becomes(election, |s| *s == Standing::Leads).await;
+    becomes(election, |s| *s == LeaderState::Leads).await;
 }
 
 async fn follows(election: &mut Election, name: &str) {
     let url = format!("http://{name}:1");
     becomes(
         election,
-        |s| matches!(s, Standing::Follows(leader) if leader.url == url),
+        |s| matches!(s, LeaderState::Follows(leader) if leader.url == url),
     )
     .await;
 }
@@ -164,8 +166,8 @@ async fn a_leader_that_cannot_renew_knows_that_it_leads_no_more_and_leads_again_
     let mut a = Election::start(store(&first), terms("a", Duration::from_millis(600)));
     leads(&mut a).await;
     first.stop().await;
-    let lost = becomes(&mut a, |s| *s != Standing::Leads).await;
-    let Standing::Unknown(reason) = lost else {
+    let lost = becomes(&mut a, |s| *s != LeaderState::Leads).await;
+    let LeaderState::Unknown(reason) = lost else {
         panic!("{lost:?}");
     };
     assert!(reason.contains("lease"), "{reason}");
@@ -186,7 +188,7 @@ async fn leadership_outlasts_a_restart_of_the_master_within_its_lease() {
     let second = master(folder.path(), port).await;
     let mut b = Election::start(store(&second), terms("b", LONG));
     follows(&mut b, "a").await;
-    assert_eq!(a.standing(), Standing::Leads);
+    assert_eq!(a.standing(), LeaderState::Leads);
     assert_eq!(store(&second).list(KEY).await.unwrap(), before);
     second.stop().await;
 }
@@ -219,7 +221,7 @@ async fn nobody_waits_for_the_lease_of_a_process_that_is_certainly_dead() {
     let mut c = Election::start(store.clone(), terms("c", LONG));
     follows(&mut c, "b").await;
     // Unless it knows that there is nobody else.
-    let alone = Terms {
+    let alone = ElectionConfig {
         alone: true,
         ..terms("d", LONG)
     };

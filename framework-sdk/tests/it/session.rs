@@ -749,7 +749,7 @@ fn demands_and_wants_reach_the_wire_and_wants_outlive_the_connection() {
     let mut s = Story::subscribed();
     let role: allotment_types::Role = "db".parse().unwrap();
     let group = vec![Constraint::attribute_is("rack", "r7")];
-    let mut wants = allotment_framework_sdk::Wants::default();
+    let mut wants = allotment_framework_sdk::OfferRequirements::default();
     let groups = vec![group];
     wants
         .constraints

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_client::enroll::{Newcomer, enroll, leader_known_to};
+use allotment_client::enroll::{EnrollmentRequest, enroll, leader_known_to};
 use allotment_framework_sdk::runtime::*;
 use allotment_framework_sdk::security::sigv4::{self, AccessKey, EXPIRED, MISMATCH, UNKNOWN_KEY};
-use allotment_framework_sdk::security::{Caller, Credentials, Door, Kind, Material, Pool, Right};
+use allotment_framework_sdk::security::{
+    AuthContext, Caller, Credentials, Kind, Material, Pool, Right,
+};
 use allotment_framework_sdk::{self as sdk, FrameworkId, Timestamp};
 use allotment_proto::allot;
 use allotment_proto::allot::access_client::AccessClient;
@@ -62,7 +64,7 @@ impl Service for Echo {
             async |Extension(caller): Extension<Caller>, body: String| format!("{caller} {body}");
         async fn public(
             State(process): State<Arc<Process<Echo>>>,
-            Extension(door): Extension<Door>,
+            Extension(door): Extension<AuthContext>,
             head: Parts,
             body: String,
         ) -> Result<String, Failure> {
@@ -119,7 +121,9 @@ impl Client {
             ..Default::default()
         }));
         let invitation = token.await.parse().unwrap();
-        let enrolled = enroll(&invitation, Newcomer::default()).await.unwrap();
+        let enrolled = enroll(&invitation, EnrollmentRequest::default())
+            .await
+            .unwrap();
         Credentials::new(enrolled.material).unwrap()
     }
 
