@@ -3,8 +3,10 @@
 //! [`Harness`] plays the master and its agents for a closure that takes events and returns calls.
 //! It holds the framework to the rules: every offer is answered and used once, tasks make sense and
 //! fit into their offers, ids are unique among live tasks. Updates that are not acknowledged come
-//! again. It knows one role and no filters: offers come when the test says so, and what a real
-//! allocator would send is left to the simulator.
+//! again. It offers in one role and has no filters: offers come when the test says so.
+//!
+//! To test a [`Framework`](crate::runtime::Framework) against the real master, with its plan, quotas,
+//! durable state and faults, use the crate `allotment-test-cluster`.
 //!
 //! ```
 //! use allotment_framework_sdk::testing::Harness;
@@ -62,6 +64,7 @@ pub struct Harness<F> {
     framework: F,
     now: Timestamp,
     id: FrameworkId,
+    role: Role,
     agents: BTreeMap<AgentId, Agent>,
     offers: Held,
     tasks: BTreeMap<TaskId, Launched>,
@@ -71,7 +74,7 @@ pub struct Harness<F> {
     calls: Vec<Call>,
     suppressed: bool,
     demands: BTreeMap<Role, Demand>,
-    pending: Option<Vec<Pending>>,
+    pending: BTreeMap<Role, Vec<Pending>>,
     wants: OfferRequirements,
     asked_to_leave: BTreeMap<OfferId, AgentId>,
     leaving: BTreeMap<AgentId, bool>,
@@ -98,6 +101,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
             framework,
             now: Timestamp::from_secs(1_000_000),
             id: parse("F1"),
+            role: Role::star(),
             agents: BTreeMap::new(),
             offers: Held::default(),
             tasks: BTreeMap::new(),
@@ -107,13 +111,20 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
             calls: Vec::new(),
             suppressed: false,
             demands: BTreeMap::new(),
-            pending: None,
+            pending: BTreeMap::new(),
             wants: OfferRequirements::default(),
             asked_to_leave: BTreeMap::new(),
             leaving: BTreeMap::new(),
             torn_down: false,
             counter: 0,
         }
+    }
+
+    /// Makes offers in this role instead of `*`.
+    #[must_use]
+    pub fn in_role(mut self, role: &str) -> Self {
+        self.role = parse(role);
+        self
     }
 
     /// What the clock says.
@@ -178,7 +189,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                 agent: agent.clone(),
                 hostname: agent.to_string(),
                 agent_url: format!("http://{agent}:5051"),
-                role: Role::star(),
+                role: self.role.clone(),
                 resources,
                 attributes: Vec::new(),
                 domain: None,
@@ -213,14 +224,14 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         self.leaving.get(&parse::<AgentId>(name)).copied()
     }
 
-    /// What the framework would use in the harness' only role, as it said last.
+    /// What the framework would use in the role of the harness, as it said last.
     pub fn demand(&self) -> Option<&Demand> {
-        self.demands.values().next()
+        self.demands.get(&self.role)
     }
 
-    /// The tasks that the framework says to wait in the harness' only role.
+    /// The tasks that the framework says to wait in the role of the harness.
     pub fn pending(&self) -> Option<&[Pending]> {
-        self.pending.as_deref()
+        self.pending.get(&self.role).map(Vec::as_slice)
     }
 
     /// What the framework wants to be offered, as it said last.
@@ -352,15 +363,16 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                     ..
                 } => self.operate(&agent, &offers, operations),
                 Call::Demand { role, demand } => {
-                    assert!(role == Role::star(), "a demand names role {role}");
                     match demand {
                         Some(demand) => self.demands.insert(role, demand),
                         None => self.demands.remove(&role),
                     };
                 }
                 Call::Pending { role, tasks } => {
-                    assert!(role == Role::star(), "waiting tasks name role {role}");
-                    self.pending = tasks;
+                    match tasks {
+                        Some(tasks) => self.pending.insert(role, tasks),
+                        None => self.pending.remove(&role),
+                    };
                 }
                 Call::Update { wants, .. } => self.wants = wants,
                 Call::AcceptInverse { offers, .. } => self.answer(offers, true),
