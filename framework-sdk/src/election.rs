@@ -11,6 +11,8 @@
 
 mod process;
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use allotment_proto::allot;
@@ -135,6 +137,7 @@ enum Order {
 #[derive(Debug)]
 pub struct Election {
     standing: watch::Receiver<LeaderState>,
+    is_stuck: Arc<AtomicBool>,
     orders: mpsc::Sender<Order>,
     task: JoinHandle<()>,
 }
@@ -153,9 +156,11 @@ impl Election {
             terms,
             clock: Clock::start(),
             standing: publish,
+            is_stuck: Arc::default(),
         };
         Self {
             standing,
+            is_stuck: Arc::clone(&contest.is_stuck),
             orders,
             task: tokio::spawn(contest.run(received)),
         }
@@ -164,6 +169,13 @@ impl Election {
     /// How things stand now.
     pub fn standing(&self) -> LeaderState {
         self.standing.borrow().clone()
+    }
+
+    /// Whether the latest attempt to lead failed in a way that only an operator can repair: a
+    /// missing permission, a full store or an invalid leader record. [`LeaderState::Unknown`] has
+    /// the reason.
+    pub fn is_stuck(&self) -> bool {
+        self.is_stuck.load(Ordering::Relaxed)
     }
 
     /// Whether this process leads now.
@@ -245,7 +257,10 @@ enum Attempt {
     Taken(allot::Candidate),
     /// Somebody was faster, or an answer was lost: look again.
     Again,
-    Failed(String),
+    /// No master answered, or one rejected the attempt.
+    Failed(StoreError),
+    /// The key holds something else than a candidate.
+    InvalidRecord,
 }
 
 /// Why this process leads no more.
@@ -262,6 +277,7 @@ struct Contest {
     value: Bytes,
     clock: Clock,
     standing: watch::Sender<LeaderState>,
+    is_stuck: Arc<AtomicBool>,
 }
 
 type Orders = mpsc::Receiver<Order>;
@@ -307,6 +323,12 @@ impl Contest {
                 attempt = self.attempt() => attempt,
                 order = hear(orders) => return Err(order),
             };
+            let is_stuck = match &attempt {
+                Attempt::Failed(error) => !error.is_temporary(),
+                Attempt::InvalidRecord => true,
+                Attempt::Won(_) | Attempt::Taken(_) | Attempt::Again => false,
+            };
+            self.is_stuck.store(is_stuck, Ordering::Relaxed);
             match attempt {
                 Attempt::Won(held) => return Ok(held),
                 Attempt::Again => {}
@@ -322,28 +344,34 @@ impl Contest {
                         pause(retry, orders).await?;
                     }
                 }
-                Attempt::Failed(reason) => {
+                Attempt::Failed(error) => {
                     // Whoever led when the masters were last heard of probably does still.
-                    self.standing.send_if_modified(|standing| {
-                        let new = LeaderState::Unknown(reason);
-                        let news = !matches!(standing, LeaderState::Follows(_)) && *standing != new;
-                        if news {
-                            *standing = new;
-                        }
-                        news
-                    });
+                    if !matches!(*self.standing.borrow(), LeaderState::Follows(_)) {
+                        self.publish(LeaderState::Unknown(error.to_string()));
+                    }
                     pause(retry, orders).await?;
                     retry = (retry * 2).min(RETRY_MAX);
+                }
+                Attempt::InvalidRecord => {
+                    let (namespace, key) = (self.store.namespace(), &self.terms.key);
+                    self.publish(LeaderState::Unknown(format!(
+                        "the key {key:?} in the masters' store is not a valid leader record; \
+                         delete it with `allot store rm {namespace} {key}`"
+                    )));
+                    pause(RETRY_MAX, orders).await?;
                 }
             }
         }
     }
 
     fn follow(&self, leader: &allot::Candidate) {
-        let new = LeaderState::Follows(Candidate {
+        self.publish(LeaderState::Follows(Candidate {
             url: leader.url.clone(),
             process: leader.process.clone(),
-        });
+        }));
+    }
+
+    fn publish(&self, new: LeaderState) {
         self.standing.send_if_modified(|standing| {
             let news = *standing != new;
             if news {
@@ -366,31 +394,25 @@ impl Contest {
     async fn attempt(&self) -> Attempt {
         let seen = match self.read().await {
             Ok(seen) => seen,
-            Err(error) => return Attempt::Failed(error.to_string()),
+            Err(error) => return Attempt::Failed(error),
         };
         let expected = match seen {
             None => Expected::Absent,
             Some(entry) if self.terms.alone || self.is_own(&entry) => {
                 Expected::Version(entry.version)
             }
-            Some(entry) => match allot::Candidate::decode(&*entry.value) {
-                Ok(other) if process::is_dead(&self.own, &other) => {
+            Some(entry) => match candidate(&entry) {
+                Some(other) if process::is_dead(&self.own, &other) => {
                     Expected::Version(entry.version)
                 }
-                Ok(other) => return Attempt::Taken(other),
-                Err(error) => {
-                    return Attempt::Failed(format!(
-                        "the key {:?} in the masters' store is not a valid leader record \
-                         ({error}); delete it",
-                        self.terms.key
-                    ));
-                }
+                Some(other) => return Attempt::Taken(other),
+                None => return Attempt::InvalidRecord,
             },
         };
         match self.put(expected).await {
             Ok(held) => Attempt::Won(held),
             Err(StoreError::Conflict { .. }) => Attempt::Again,
-            Err(error) => Attempt::Failed(error.to_string()),
+            Err(error) => Attempt::Failed(error),
         }
     }
 
@@ -431,8 +453,7 @@ impl Contest {
                 Err(error) => return Some(error.to_string()),
                 Ok(WatchEvent::Put(entry)) if entry.key == self.terms.key => {
                     found = true;
-                    let now = allot::Candidate::decode(&*entry.value);
-                    if now.is_ok_and(|now| now.process != leader.process) {
+                    if candidate(&entry).is_none_or(|now| now.process != leader.process) {
                         return None;
                     }
                 }
@@ -533,6 +554,12 @@ impl Contest {
             debug!("no master responded; leadership ends when the lease expires");
         }
     }
+}
+
+/// Protobuf also decodes an empty value, and some text.
+fn candidate(entry: &Entry) -> Option<allot::Candidate> {
+    let candidate = allot::Candidate::decode(&*entry.value).ok();
+    candidate.filter(|candidate| !candidate.process.is_empty())
 }
 
 /// Waits; an order to leave ends it.

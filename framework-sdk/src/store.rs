@@ -3,6 +3,7 @@
 //! [`StoreOp`]s are plain values, so that a pure core can emit them; [`Store`] performs them.
 //! What the keys and values mean is left to the framework. [`watch`](mod@watch) holds what a
 //! watcher hears; who of several processes leads is decided over such keys in [`crate::election`].
+//! [`table`] makes typed records, and [`limits`] decides whether they fit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +24,12 @@ use crate::home::Home;
 use crate::leader::{self, Leader};
 
 pub mod fence;
+pub(crate) mod keys;
+pub mod limits;
+pub mod table;
 pub mod watch;
 
+pub use table::{Singleton, Table, TableError};
 pub use watch::{Watch, WatchEvent};
 
 /// The largest value, in bytes.
@@ -244,6 +249,7 @@ impl std::fmt::Display for Version {
 #[derive(Debug, Clone)]
 pub struct Store {
     namespace: String,
+    pub(crate) runtime_keys: keys::RuntimeKeys,
     shared: Arc<Shared>,
 }
 
@@ -286,6 +292,7 @@ impl Store {
         let masters: Result<Vec<_>, _> = masters.iter().map(|m| master_url(m)).collect();
         Ok(Self {
             namespace: namespace.to_owned(),
+            runtime_keys: keys::RuntimeKeys::default(),
             shared: Arc::new(Shared {
                 masters: masters?,
                 home: Home::new(cluster),
@@ -298,6 +305,11 @@ impl Store {
     /// passes it on to [`crate::Scheduler::within`] subscribes where its state is, or nowhere.
     pub fn cluster(&self) -> Option<String> {
         self.shared.home.cluster()
+    }
+
+    /// The namespace.
+    pub fn namespace(&self) -> &str {
+        &self.namespace
     }
 
     /// Performs all of `ops` or none; returns the version that every written key has now. Returns

@@ -28,14 +28,14 @@ pub(super) fn add<S: Service>(mut routes: Routes<S>) -> Routes<S> {
         .route("/v1/why", S::WHY, get(why::<S>))
 }
 
-/// A process that waits is healthy: it will serve once there is a master.
+/// A process that waits is healthy, unless only an operator can end the wait.
 async fn health<S: Service>(State(process): State<Arc<Process<S>>>) -> Response {
     let status = process.status().borrow().clone();
-    let body = match status {
-        Status::Leading => json!({ "healthy": true }),
-        Status::Standby(leader) => json!({ "healthy": true, "leader": leader }),
-        Status::Waiting(reason) => json!({ "healthy": true, "waiting": reason }),
-        Status::Stopped(reason) => {
+    let body = match (status, process.obstacle()) {
+        (Status::Leading, None) => json!({ "healthy": true }),
+        (Status::Standby(leader), None) => json!({ "healthy": true, "leader": leader }),
+        (Status::Waiting(reason), None) => json!({ "healthy": true, "waiting": reason }),
+        (Status::Stopped(reason), _) | (_, Some(reason)) => {
             let body = json!({ "healthy": false, "message": reason });
             return (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response();
         }

@@ -4,6 +4,8 @@
 //! next commit, so no effect precedes the records that it depends on, and none overtakes another.
 
 mod context;
+mod pending;
+mod rejection;
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -13,17 +15,19 @@ use std::time::Duration;
 use allotment_types::{AgentId, FrameworkId, Timestamp};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
 pub use self::context::Context;
-use super::framework::{Framework, Input, InputOf};
-use super::handle::{MESSAGES_MAX, Message, Release};
+use self::pending::{Deferred, Mark, Origin, Pending};
+use super::framework::{Framework, Input, InputOf, RequestId};
+use super::handle::{MESSAGES_MAX, Message, Reply};
 use super::process::{Leader, Process, Status};
 use super::service::Service;
 use super::storage::{Storage, StorageError};
 use crate::clock::wall_clock;
+use crate::store::limits::LimitError;
 use crate::{Ending, Event, Scheduler};
 
 /// How long a clean stop waits for the last commits.
@@ -40,20 +44,22 @@ pub(super) enum End {
     /// Another process holds the storage's lock.
     Locked(String),
     /// An operator asked for another leader, and waits for the response.
-    Abdicated(oneshot::Sender<()>),
+    Abdicated(Reply<()>),
+    /// A request's records did not fit, and its client was told. The core must be loaded again.
+    RequestRejected(LimitError),
+    /// Other records did not fit, and may not fit the next time either.
+    Unwritable(String),
 }
 
-/// What waits for a commit.
-enum Deferred<F: Framework> {
-    Effect(F::Effect),
-    Release(Release),
-}
-
-type Written<S> = (<S as Service>::Storage, Result<(), StorageError>);
+type Written<S> = (
+    <S as Service>::Storage,
+    Result<Option<(usize, LimitError)>, StorageError>,
+);
 
 /// A commit in flight, and what follows it.
 struct Commit<S: Service> {
     write: BoxFuture<'static, Written<S>>,
+    marks: Vec<Mark>,
     then: Vec<Deferred<S::Framework>>,
 }
 
@@ -71,8 +77,8 @@ pub(super) struct Driver<S: Service> {
     commit: Option<Commit<S>>,
     maintain_at: Option<Timestamp>,
     /// Stepped and not yet committed.
-    records: Vec<Vec<<S::Framework as Framework>::Record>>,
-    deferred: Vec<Deferred<S::Framework>>,
+    pending: Pending<S::Framework>,
+    last_stepped: RequestId,
 }
 
 fn subscribe<S: Service>(
@@ -116,8 +122,8 @@ impl<S: Service> Driver<S> {
                 .map(|delay| wall_clock() + delay),
             storage: Some(storage),
             commit: None,
-            records: Vec::new(),
-            deferred: Vec::new(),
+            pending: Pending::default(),
+            last_stepped: 0,
         })
     }
 
@@ -139,8 +145,14 @@ impl<S: Service> Driver<S> {
         };
         let (reason, may_write) = match &end {
             Ok(End::Lost(reason)) => (reason.as_str(), S::Storage::IS_LOCKED),
+            Ok(End::RequestRejected(_) | End::Unwritable(_)) => {
+                ("this process is loading its state again", true)
+            }
             Ok(_) => ("this process gave up leadership", true),
-            Err(_) => ("this process is failing", false),
+            Err(_) => (
+                "the state cannot be written, or the subscription has ended",
+                false,
+            ),
         };
         self.process.set_status(Status::Waiting(reason.to_owned()));
         self.messages.close();
@@ -164,7 +176,7 @@ impl<S: Service> Driver<S> {
             let deadline = self.context.core.next_deadline();
             let maintain_at = self.maintain_at.filter(|_| self.commit.is_none());
             let wake_at = deadline.into_iter().chain(maintain_at).min();
-            let has_room = self.deferred.len() + self.context.unsent.len() < BACKLOG_MAX;
+            let has_room = self.pending.deferred.len() + self.context.unsent.len() < BACKLOG_MAX;
             let calls = self.context.scheduler.handle();
             let mut written = None;
             tokio::select! {
@@ -182,8 +194,10 @@ impl<S: Service> Driver<S> {
             }
             drop(calls);
             self.context.send_calls();
-            if let Some(written) = written {
-                self.on_committed(written).await?;
+            if let Some(written) = written
+                && let Some(end) = self.on_committed(written).await?
+            {
+                return Ok(end);
             }
             // Whatever else has arrived shares the commit.
             if events.is_empty() {
@@ -275,11 +289,7 @@ impl<S: Service> Driver<S> {
     }
 
     /// Returns the reply to an abdication, if the message is one.
-    fn on_message(
-        &mut self,
-        now: Timestamp,
-        message: Message<S::Framework>,
-    ) -> Option<oneshot::Sender<()>> {
+    fn on_message(&mut self, now: Timestamp, message: Message<S::Framework>) -> Option<Reply<()>> {
         match message {
             Message::Request {
                 request,
@@ -293,14 +303,15 @@ impl<S: Service> Driver<S> {
             Message::Read(read) => {
                 self.step(now);
                 let release = read(&mut self.context.core);
-                self.deferred.extend(release.map(Deferred::Release));
+                self.pending.deferred.extend(release.map(Deferred::Release));
             }
             Message::Update(change) => {
                 self.step(now);
                 let release = change(&mut self.context.core);
                 self.push(Input::Tick);
-                self.step(now);
-                self.deferred.extend(release.map(Deferred::Release));
+                let inputs = std::mem::take(&mut self.context.inputs);
+                self.step_batch(now, inputs, Origin::Update);
+                self.pending.deferred.extend(release.map(Deferred::Release));
             }
             Message::Abdicate(asked) => return Some(asked),
         }
@@ -316,15 +327,26 @@ impl<S: Service> Driver<S> {
 
     fn step(&mut self, now: Timestamp) {
         let inputs = std::mem::take(&mut self.context.inputs);
-        if inputs.is_empty() {
-            return;
+        if !S::Storage::HAS_LIMITS {
+            return self.step_batch(now, inputs, Origin::Background);
         }
-        for effects in self.context.core.step_all(now, inputs) {
-            if !effects.persist.is_empty() {
-                self.records.push(effects.persist);
+        let mut others = Vec::new();
+        for input in inputs {
+            if let Input::Request(id, _) = input {
+                self.step_batch(now, std::mem::take(&mut others), Origin::Background);
+                self.step_batch(now, vec![input], Origin::Request(id));
+                self.last_stepped = id;
+            } else {
+                others.push(input);
             }
-            self.deferred
-                .extend(effects.then.into_iter().map(Deferred::Effect));
+        }
+        self.step_batch(now, others, Origin::Background);
+    }
+
+    fn step_batch(&mut self, now: Timestamp, inputs: Vec<InputOf<S::Framework>>, origin: Origin) {
+        if !inputs.is_empty() {
+            let results = self.context.core.step_all(now, inputs);
+            self.pending.add(results, origin, self.last_stepped);
         }
     }
 
@@ -334,9 +356,13 @@ impl<S: Service> Driver<S> {
         let Some(mut storage) = self.storage.take() else {
             return;
         };
-        let mut then = std::mem::take(&mut self.deferred);
-        let groups = std::mem::take(&mut self.records);
-        if groups.is_empty() {
+        let n_records = self.pending.n_records();
+        let Pending {
+            batches,
+            marks,
+            deferred: mut then,
+        } = std::mem::take(&mut self.pending);
+        if batches.is_empty() {
             self.perform(std::mem::take(&mut then)).await;
             if !is_due {
                 self.storage = Some(storage);
@@ -345,38 +371,46 @@ impl<S: Service> Driver<S> {
         } else {
             let counters = &self.process.counters;
             counters.commits.inc();
-            counters
-                .records
-                .inc_by(groups.iter().map(Vec::len).sum::<usize>() as u64);
+            counters.records.inc_by(n_records as u64);
         }
         if is_due {
             self.maintain_at = None;
         }
         let write = Box::pin(async move {
-            let mut result = Ok(());
+            let mut result = Ok(None);
             if is_due {
-                result = storage.maintain().await;
+                result = storage.maintain().await.map(|()| None);
             }
-            if result.is_ok() && !groups.is_empty() {
-                result = storage.commit(S::Framework::group(groups)).await;
+            if result.is_ok() && !batches.is_empty() {
+                result = storage.commit_batches(batches, S::Framework::group).await;
             }
             (storage, result)
         });
-        self.commit = Some(Commit { write, then });
+        self.commit = Some(Commit { write, marks, then });
     }
 
-    async fn on_committed(&mut self, (storage, result): Written<S>) -> Result<(), StorageError> {
-        let commit = self.commit.take();
-        result?;
+    /// Returns the end of the term, if the storage rejected a batch.
+    async fn on_committed(
+        &mut self,
+        (storage, result): Written<S>,
+    ) -> Result<Option<End>, StorageError> {
+        let commit = self.commit.take().map(|commit| (commit.marks, commit.then));
+        let (marks, then) = commit.unwrap_or_default();
+        if let Some((index, error)) = result? {
+            let mark = marks.get(index).copied().ok_or_else(|| {
+                anyhow::anyhow!("the storage rejected batch {index} of {}", marks.len())
+            })?;
+            // The storage is dropped, so nothing that was stepped since can be committed.
+            return Ok(Some(self.on_rejected(error, mark, then).await));
+        }
         if self.maintain_at.is_none() {
             self.maintain_at = storage
                 .maintenance_delay()
                 .map(|delay| wall_clock() + delay);
         }
         self.storage = Some(storage);
-        self.perform(commit.map(|commit| commit.then).unwrap_or_default())
-            .await;
-        Ok(())
+        self.perform(then).await;
+        Ok(None)
     }
 
     async fn perform(&mut self, deferred: Vec<Deferred<S::Framework>>) {
@@ -391,7 +425,7 @@ impl<S: Service> Driver<S> {
                         .perform(&mut self.edge, effect, &mut self.context)
                         .await;
                 }
-                Deferred::Release(release) => release(),
+                Deferred::Release(release) => release(Ok(())),
             }
         }
         service.flush(&mut self.edge);

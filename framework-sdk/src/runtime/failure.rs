@@ -7,6 +7,7 @@ use serde_json::json;
 use tonic::{Code, Status};
 
 use crate::security::{Caller, Denied};
+use crate::store::limits::LimitError;
 
 /// An error for the client. It converts to HTTP and to gRPC.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -50,6 +51,20 @@ impl IntoResponse for Failure {
     }
 }
 
+/// 507 for a full namespace, 400 for an invalid key, and 413 for anything that is too large.
+impl From<LimitError> for Failure {
+    fn from(error: LimitError) -> Self {
+        let status = match error {
+            LimitError::NamespaceFull { .. } => StatusCode::INSUFFICIENT_STORAGE,
+            LimitError::InvalidKey { .. } => StatusCode::BAD_REQUEST,
+            LimitError::KeyTooLong { .. }
+            | LimitError::ValueTooLarge { .. }
+            | LimitError::GroupTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+        };
+        Self::new(status, format!("the request was not applied: {error}"))
+    }
+}
+
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         let code = match status.code() {
@@ -73,6 +88,7 @@ impl From<Failure> for Status {
             413 => Code::OutOfRange,
             400..500 => Code::InvalidArgument,
             500 => Code::Internal,
+            507 => Code::ResourceExhausted,
             _ => Code::Unavailable,
         };
         Self::new(code, failure.message)

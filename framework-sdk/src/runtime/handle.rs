@@ -15,20 +15,22 @@ pub(super) const MESSAGES_MAX: usize = 1024;
 /// Chunks that wait for the client of a stream. Beyond this the stream is closed.
 const CHUNKS_MAX: usize = 16 * 1024;
 
-/// Hands a result to its caller, once the state that it was read from is durable.
-pub(super) type Release = Box<dyn FnOnce() + Send>;
+/// Hands a result to its caller, once the state that it was read from is durable, or the
+/// reason why that state never will be.
+pub(super) type Release = Box<dyn FnOnce(Result<(), Failure>) + Send>;
+pub(super) type Reply<T> = oneshot::Sender<Result<T, Failure>>;
 type Read<F> = Box<dyn FnOnce(&mut F) -> Option<Release> + Send>;
 
 pub(super) enum Message<F: Framework> {
     Request {
         request: F::Request,
-        reply: oneshot::Sender<F::Response>,
+        reply: Reply<F::Response>,
         stream: Option<mpsc::Sender<Bytes>>,
     },
     Notices(Vec<F::Notice>),
     Read(Read<F>),
     Update(Read<F>),
-    Abdicate(oneshot::Sender<()>),
+    Abdicate(Reply<()>),
 }
 
 /// Reaches the core of one term of leadership. Every call fails once the term has ended.
@@ -62,7 +64,7 @@ impl<F: Framework> Handle<F> {
     ///
     /// # Errors
     /// 503 if leadership is lost or the commit times out. The message says whether the request may
-    /// have been applied.
+    /// have been applied. 400, 413 or 507 if its records exceed a [limit](crate::store::limits).
     pub async fn ask(&self, request: F::Request) -> Result<F::Response, Failure> {
         let stream = None;
         self.send(|reply| Message::Request {
@@ -132,7 +134,8 @@ impl<F: Framework> Handle<F> {
         self.send(|reply| {
             Message::Update(Box::new(move |core| {
                 let value = change(core);
-                let release: Release = Box::new(move || drop(reply.send(value)));
+                let release: Release =
+                    Box::new(move |is_durable| drop(reply.send(is_durable.map(|()| value))));
                 Some(release)
             }))
         })
@@ -149,7 +152,7 @@ impl<F: Framework> Handle<F> {
     ) -> Result<T, Failure> {
         self.send(|reply| {
             Message::Read(Box::new(move |core| {
-                let _gone = reply.send(read(core));
+                let _gone = reply.send(Ok(read(core)));
                 None
             }))
         })
@@ -181,17 +184,15 @@ impl<F: Framework> Handle<F> {
         self.send(|reply| {
             Message::Read(Box::new(move |core| {
                 let value = read(core);
-                let release: Release = Box::new(move || drop(reply.send(then(value))));
+                let release: Release =
+                    Box::new(move |is_durable| drop(reply.send(is_durable.map(|()| then(value)))));
                 Some(release)
             }))
         })
         .await
     }
 
-    async fn send<T>(
-        &self,
-        message: impl FnOnce(oneshot::Sender<T>) -> Message<F>,
-    ) -> Result<T, Failure> {
+    async fn send<T>(&self, message: impl FnOnce(Reply<T>) -> Message<F>) -> Result<T, Failure> {
         let (reply, response) = oneshot::channel();
         let message = message(reply);
         let exchange = async {
@@ -202,7 +203,7 @@ impl<F: Framework> Handle<F> {
                 Failure::unavailable(
                     "leadership lost: the request may have been applied, so check before retrying",
                 )
-            })
+            })?
         };
         let Some(limit) = self.timeout else {
             return exchange.await;

@@ -16,7 +16,7 @@ use super::handle::Handle;
 use super::process::{Leader, Process, Status};
 use super::running::stop_requested;
 use super::service::{Service, Term};
-use super::storage::{Storage, StorageContext, StorageError};
+use super::storage::{Storage, StorageContext, StorageError, exceeded_limit};
 use crate::clock::wall_clock;
 use crate::{Election, ElectionConfig, LeaderState, default_role};
 
@@ -26,6 +26,11 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_RETRY: Duration = Duration::from_millis(200);
 /// How long a process with a locked storage lets others go first after it stepped down.
 const LOCK_COURTESY: Duration = Duration::from_secs(1);
+/// The first and the longest pause before the state is loaded again after it could not be written.
+const RELOAD_FIRST: Duration = Duration::from_millis(500);
+const RELOAD_MAX: Duration = Duration::from_secs(30);
+/// After a term has lasted this long, an earlier failure to write counts as over.
+const STABLE_AFTER: Duration = Duration::from_secs(5);
 
 type LocationOf<S> = <<S as Service>::Storage as Storage>::Location;
 
@@ -60,6 +65,7 @@ async fn take_part<S: Service>(
     let is_locked = S::Storage::IS_LOCKED;
     // A standby must not touch a locked storage, so it first hears who leads.
     let mut retry = is_locked.then_some(VERDICT_TIMEOUT);
+    let (mut is_unwritable, mut reload_pause) = (false, RELOAD_FIRST);
     loop {
         tokio::select! {
             _ = election.changed() => {}
@@ -72,11 +78,37 @@ async fn take_part<S: Service>(
                 if !is_locked {
                     learn_role(process).await;
                 }
+                process.set_obstacle(None);
                 process.set_status(Status::Standby(leader.url));
             }
-            LeaderState::Unknown(reason) if !is_locked => process.set_blocked(&reason),
+            LeaderState::Unknown(reason) if !is_locked => {
+                process.set_obstacle(election.is_stuck().then(|| reason.clone()));
+                process.set_blocked(&reason);
+                (is_unwritable, reload_pause) = (false, RELOAD_FIRST);
+            }
             LeaderState::Leads | LeaderState::Unknown(_) => {
-                let asked = match lead(process, location, election, stop).await? {
+                if !std::mem::take(&mut is_unwritable) {
+                    process.set_obstacle(None);
+                }
+                let end = lead(process, location, election, stop).await;
+                let end =
+                    end.or_else(|error| exceeded_limit(&error).map(End::Unwritable).ok_or(error));
+                let asked = match end? {
+                    // This process stays elected: a standby would fail in the same way.
+                    End::RequestRejected(error) => {
+                        warn!(%error, "a request does not fit the store; loading the state again");
+                        retry = Some(Duration::ZERO);
+                        continue;
+                    }
+                    End::Unwritable(limit) => {
+                        reload_pause = match process.obstacle() {
+                            Some(_) => (reload_pause * 2).min(RELOAD_MAX),
+                            None => RELOAD_FIRST,
+                        };
+                        report_unwritable(process, &limit, reload_pause);
+                        (is_unwritable, retry) = (true, Some(reload_pause));
+                        continue;
+                    }
                     End::Stopped => return Ok(()),
                     End::Locked(reason) => {
                         process.set_blocked(&reason);
@@ -92,7 +124,7 @@ async fn take_part<S: Service>(
                 // Another process may have taken the storage without being elected.
                 let was_elected = election.abdicate().await;
                 if let Some(asked) = asked {
-                    let _gone = asked.send(());
+                    let _gone = asked.send(Ok(()));
                 }
                 if is_locked && !matches!(election.standing(), LeaderState::Follows(_)) {
                     tokio::time::sleep(LOCK_COURTESY).await;
@@ -104,6 +136,22 @@ async fn take_part<S: Service>(
             }
         }
     }
+}
+
+/// `/health` needs no permission, so it names no key.
+fn report_unwritable<S: Service>(process: &Process<S>, limit: &str, pause: Duration) {
+    let reason = format!(
+        "the state exceeds a limit of the masters' store; see this process's log and `allot store \
+         list {}`",
+        process.store.namespace()
+    );
+    warn!(
+        limit,
+        ?pause,
+        "cannot write the state; loading it again after a pause"
+    );
+    process.set_obstacle(Some(reason.clone()));
+    process.set_status(Status::Waiting(reason));
 }
 
 /// A standby reports the framework's role, too.
@@ -150,7 +198,17 @@ async fn lead<S: Service>(
         driver = load(process, location) => driver,
     };
     match driver {
-        Ok(driver) => driver.run(interrupted).await,
+        Ok(driver) => {
+            let stable = async {
+                tokio::time::sleep(STABLE_AFTER).await;
+                process.set_obstacle(None);
+                std::future::pending().await
+            };
+            tokio::select! {
+                end = driver.run(interrupted) => end,
+                never = stable => never,
+            }
+        }
         Err(StorageError::Taken(reason)) if is_locked => Ok(End::Locked(reason)),
         Err(StorageError::Taken(reason)) => Ok(End::Lost(reason)),
         Err(StorageError::Fatal(error)) => Err(error),

@@ -81,10 +81,11 @@ pub(super) struct Counters {
     pub(super) refusals: Counter,
     pub(super) commits: Counter,
     pub(super) records: Counter,
+    pub(super) rejections: Counter,
 }
 
 impl Counters {
-    pub(super) fn values(&self, leads: bool) -> [Metric; 5] {
+    pub(super) fn values(&self, leads: bool) -> [Metric; 6] {
         let counter = |name, help, counter: &Counter| Metric::counter(name, help, counter.get());
         [
             Metric::gauge("leading", "1 while this process is the leader", leads),
@@ -104,6 +105,11 @@ impl Counters {
                 &self.commits,
             ),
             counter("store_records", "Records in those commits", &self.records),
+            counter(
+                "store_rejections",
+                "Changes that exceeded a limit of the store, after which the state was reloaded",
+                &self.rejections,
+            ),
         ]
     }
 }

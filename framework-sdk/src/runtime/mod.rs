@@ -50,6 +50,6 @@ pub use self::routes::{Access, Audit, Routes, Scope, Target};
 pub use self::running::{Running, serve};
 pub use self::service::{Service, Term};
 pub use self::storage::{
-    Entries, KeyValue, Opening, Replicated, Storage, StorageContext, StorageError,
+    Batch, Entries, Grouping, KeyValue, Opening, Replicated, Storage, StorageContext, StorageError,
 };
 pub use crate::clock::wall_clock as now;

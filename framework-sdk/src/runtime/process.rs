@@ -56,6 +56,8 @@ pub struct Process<S: Service> {
     pub(super) forwarder: Forwarder,
     status: watch::Sender<Status>,
     leader: Mutex<Option<Leader<S>>>,
+    /// Why this process cannot lead until an operator acts.
+    obstacle: watch::Sender<Option<String>>,
 }
 
 /// The current term of this process. Handlers of the leader's routes extract it.
@@ -85,16 +87,19 @@ impl<S: Service> Process<S> {
         } = &config.subscription;
         let role = roles.first().cloned().unwrap_or_else(Role::star);
         let waiting = Status::Waiting("the process is starting".to_owned());
+        let mut store = Store::within(config.cluster.clone(), masters, name)?;
+        store.runtime_keys.election.clone_from(&config.election_key);
         Ok(Self {
             service: Arc::new(service),
             cluster: Cluster::new(masters)?,
-            store: Store::within(config.cluster.clone(), masters, name)?,
+            store,
             guard: Guard::new(config.credentials.clone()),
             role: DefaultRole::new(role, config.role_if_new.clone()),
             counters: Counters::default(),
             forwarder: Forwarder::new(&config, &url, S::VIA),
             status: watch::Sender::new(waiting),
             leader: Mutex::default(),
+            obstacle: watch::Sender::default(),
             config,
             url,
         })
@@ -179,6 +184,15 @@ impl<S: Service> Process<S> {
             }
         }
         *self.leader.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    /// Why `/health` fails, although the process runs.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        self.obstacle.borrow().clone()
+    }
+
+    pub(super) fn set_obstacle(&self, reason: Option<String>) {
+        self.obstacle.send_replace(reason);
     }
 
     /// Reports an obstacle that an operator may have to remove.

@@ -3,17 +3,19 @@
 //!
 //! Every commit rewrites the key `epoch` and expects the version that the process itself wrote
 //! last. A process that was replaced learns so from the first commit it tries. Who is to take over
-//! is decided by an election over the key `leader`; this fence makes it safe.
+//! is decided by an election over the key `leader`; this fence makes it safe. Records must not use
+//! these two keys, unless they go through [`crate::runtime::Replicated`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tracing::warn;
 
+use super::limits::wire_len;
 use super::{Entry, Expected, Store, StoreError, StoreOp};
 
 /// The key of the fence.
-const EPOCH: &str = "epoch";
+pub const EPOCH: &str = "epoch";
 /// The key of the election.
 pub const LEADER: &str = "leader";
 
@@ -160,7 +162,7 @@ fn pack(groups: Vec<Vec<(String, Option<Vec<u8>>)>>) -> Vec<Vec<StoreOp>> {
     let mut commits: Vec<BTreeMap<String, Option<Vec<u8>>>> = Vec::new();
     let mut len = 0;
     for group in groups.into_iter().filter(|group| !group.is_empty()) {
-        let added = len_of(&group);
+        let added = wire_len(&group);
         match commits.last_mut() {
             Some(commit) if len + added <= COMMIT_LEN_MAX => {
                 commit.extend(group);
@@ -180,6 +182,17 @@ fn pack(groups: Vec<Vec<(String, Option<Vec<u8>>)>>) -> Vec<Vec<StoreOp>> {
     commits
         .map(|all| all.into_iter().map(op).collect())
         .collect()
+}
+
+/// The operations that make a fenced framework load its state again. Commit them together with a
+/// change from outside, which its leader would otherwise not see: the leader can then write nothing
+/// more, and a new election follows. Empty for a namespace without [`EPOCH`] among its `entries`.
+pub fn reload_ops(entries: &[Entry]) -> Vec<StoreOp> {
+    if entries.iter().all(|entry| entry.key != EPOCH) {
+        return Vec::new();
+    }
+    let fence = StoreOp::put(EPOCH, epoch("outside", 0));
+    vec![fence, StoreOp::delete(LEADER)]
 }
 
 /// The bytes of keys and values in these records.

@@ -1,14 +1,16 @@
 //! What effects act on: the subscription, waiting requests, streams and background tasks.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeBounds;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::clock::wall_clock;
+use crate::runtime::handle::Reply;
 use crate::runtime::traces::Traces;
-use crate::runtime::{Framework, Handle, Input, InputOf, RequestId, Service};
+use crate::runtime::{Failure, Framework, Handle, Input, InputOf, RequestId, Service};
 use crate::{Call, Extras, Scheduler, Timestamp};
 
 type ResponseOf<S> = <<S as Service>::Framework as Framework>::Response;
@@ -27,7 +29,7 @@ pub struct Context<S: Service> {
     handle: Handle<S::Framework>,
     tasks: JoinSet<()>,
     last_request: RequestId,
-    replies: BTreeMap<RequestId, (Timestamp, oneshot::Sender<ResponseOf<S>>)>,
+    replies: BTreeMap<RequestId, (Timestamp, Reply<ResponseOf<S>>)>,
     streams: BTreeMap<RequestId, mpsc::Sender<Bytes>>,
 }
 
@@ -79,7 +81,7 @@ impl<S: Service> Context<S> {
     /// Answers a request.
     pub fn respond(&mut self, id: RequestId, response: ResponseOf<S>) {
         if let Some((_, reply)) = self.replies.remove(&id) {
-            let _gone = reply.send(response);
+            let _gone = reply.send(Ok(response));
         }
     }
 
@@ -121,7 +123,7 @@ impl<S: Service> Context<S> {
     pub(super) fn expect_response(
         &mut self,
         now: Timestamp,
-        reply: oneshot::Sender<ResponseOf<S>>,
+        reply: Reply<ResponseOf<S>>,
         stream: Option<mpsc::Sender<Bytes>>,
     ) -> RequestId {
         self.last_request += 1;
@@ -131,6 +133,16 @@ impl<S: Service> Context<S> {
             self.streams.insert(self.last_request, stream);
         }
         self.last_request
+    }
+
+    /// Fails those of these requests that are not answered yet.
+    pub(super) fn fail(&mut self, ids: impl RangeBounds<RequestId>, failure: &Failure) {
+        let failed = self.replies.range(ids).map(|(id, _)| *id);
+        for id in failed.collect::<Vec<_>>() {
+            if let Some((_, reply)) = self.replies.remove(&id) {
+                let _gone = reply.send(Err(failure.clone()));
+            }
+        }
     }
 
     pub(super) fn close_abandoned_streams(&mut self) {

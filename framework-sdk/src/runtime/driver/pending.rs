@@ -1,0 +1,76 @@
+//! What was stepped and waits for a commit, and how it is divided if the storage rejects a part.
+
+use crate::runtime::handle::Release;
+use crate::runtime::{Batch, Framework, RequestId, StepOf};
+use crate::store::limits::Cause;
+
+/// What waits for a commit.
+pub(super) enum Deferred<F: Framework> {
+    Effect(F::Effect),
+    Release(Release),
+}
+
+/// Who is told if a batch is rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Request(RequestId),
+    /// [`Handle::update`](crate::runtime::Handle::update), whose release follows the batch's effects.
+    Update,
+    Background,
+}
+
+/// Where a batch starts.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Mark {
+    pub(super) origin: Origin,
+    /// The latest request that was stepped before it.
+    pub(super) after_request: RequestId,
+    /// How many of the deferred do not depend on it.
+    pub(super) n_deferred: usize,
+}
+
+pub(super) struct Pending<F: Framework> {
+    pub(super) batches: Vec<Batch<F::Record>>,
+    /// One for each batch.
+    pub(super) marks: Vec<Mark>,
+    pub(super) deferred: Vec<Deferred<F>>,
+}
+
+impl<F: Framework> Default for Pending<F> {
+    fn default() -> Self {
+        Self {
+            batches: Vec::new(),
+            marks: Vec::new(),
+            deferred: Vec::new(),
+        }
+    }
+}
+
+impl<F: Framework> Pending<F> {
+    /// Adds the result of one [`Framework::step_all`].
+    pub(super) fn add(&mut self, results: Vec<StepOf<F>>, origin: Origin, after: RequestId) {
+        let (n_deferred, mut steps) = (self.deferred.len(), Vec::new());
+        for result in results {
+            steps.extend(Some(result.persist).filter(|records| !records.is_empty()));
+            (self.deferred).extend(result.then.into_iter().map(Deferred::Effect));
+        }
+        if steps.is_empty() {
+            return;
+        }
+        let cause = match origin {
+            Origin::Request(_) | Origin::Update => Cause::Request,
+            Origin::Background => Cause::Background,
+        };
+        self.batches.push(Batch { steps, cause });
+        self.marks.push(Mark {
+            origin,
+            after_request: after,
+            n_deferred,
+        });
+    }
+
+    pub(super) fn n_records(&self) -> usize {
+        let steps = self.batches.iter().flat_map(|batch| &batch.steps);
+        steps.map(Vec::len).sum()
+    }
+}

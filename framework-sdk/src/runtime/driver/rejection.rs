@@ -1,0 +1,53 @@
+//! Ends a term whose core is ahead of its storage for good, and tells each client its outcome.
+
+use super::pending::{Deferred, Mark, Origin};
+use super::{Driver, End};
+use crate::runtime::handle::Message;
+use crate::runtime::{Failure, Service, Status};
+use crate::store::limits::LimitError;
+
+impl<S: Service> Driver<S> {
+    /// The storage holds everything before `mark`, and nothing from there on.
+    pub(super) async fn on_rejected(
+        &mut self,
+        error: LimitError,
+        mark: Mark,
+        mut deferred: Vec<Deferred<S::Framework>>,
+    ) -> End {
+        // First, so that a client's next request waits for the next term.
+        let status = Status::Waiting("this process is loading its state again".to_owned());
+        self.process.set_status(status);
+        self.process.counters.rejections.inc();
+        self.messages.close();
+
+        let dropped = deferred.split_off(mark.n_deferred);
+        self.perform(deferred).await;
+
+        let retry = Failure::unavailable(format!(
+            "the request was not applied, because {} is loading its state again after the store \
+             rejected another change; try again",
+            S::NAME
+        ));
+        let mut own = Some(Failure::from(error.clone()));
+        if let Origin::Request(id) = mark.origin {
+            self.context.fail(id..=id, &Failure::from(error.clone()));
+        }
+        self.context.fail(mark.after_request + 1.., &retry);
+        let later = std::mem::take(&mut self.pending).deferred;
+        for next in dropped.into_iter().chain(later) {
+            if let Deferred::Release(release) = next {
+                let own = own.take_if(|_| mark.origin == Origin::Update);
+                release(Err(own.unwrap_or_else(|| retry.clone())));
+            }
+        }
+        while let Ok(message) = self.messages.try_recv() {
+            if let Message::Request { reply, .. } = message {
+                let _gone = reply.send(Err(retry.clone()));
+            }
+        }
+        match mark.origin {
+            Origin::Request(_) | Origin::Update => End::RequestRejected(error),
+            Origin::Background => End::Unwritable(error.to_string()),
+        }
+    }
+}
