@@ -227,6 +227,12 @@ impl Session {
         self.plan.lock().clone()
     }
 
+    /// The agents with tasks of this framework that have stopped responding. A change makes a new
+    /// `Arc`.
+    pub fn suspect_agents(&self) -> SuspectAgents {
+        self.suspects.borrow().clone()
+    }
+
     /// As [`Self::step`] with [`Input::Call`], with extras.
     pub fn call_with(&mut self, now: Timestamp, call: Call, extras: &Extras) -> Step {
         let mut step = Step::none();

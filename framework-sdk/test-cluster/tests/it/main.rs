@@ -1,0 +1,8 @@
+//! The test cluster, as a framework's author uses it.
+
+mod cluster;
+mod storage;
+
+const fn secs(seconds: u64) -> std::time::Duration {
+    std::time::Duration::from_secs(seconds)
+}
