@@ -35,6 +35,25 @@ fn launches(task: Task) {
 }
 
 #[test]
+fn offers_and_demand_may_be_in_any_role() {
+    let mut cluster = Harness::new(|_, event| match event {
+        Event::Offers(offers) => {
+            let answer = |offer: allotment_framework_sdk::Offer| {
+                let (role, tasks) = (offer.role.clone(), Some(Vec::new()));
+                assert_eq!(role.as_str(), "web");
+                [Call::Pending { role, tasks }, offer.accept(Vec::new())]
+            };
+            offers.into_iter().flat_map(answer).collect()
+        }
+        _ => Vec::new(),
+    })
+    .in_role("web");
+    cluster.agent("a1", "cpus:4; mem:1024");
+    cluster.offer();
+    assert_eq!(cluster.pending(), Some(&[][..]));
+}
+
+#[test]
 #[should_panic(
     expected = "never answered offer O2 (cpus:2; mem:64 on agent a2; total unanswered: 1)"
 )]

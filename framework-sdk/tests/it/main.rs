@@ -15,4 +15,5 @@ mod sandboxes;
 mod scripted;
 mod session;
 mod signatures;
+mod storage;
 mod sweep;
