@@ -8,6 +8,8 @@
 //! - [`worker`]: the program in each task. [`map`]: the client of a map. [`link`]: their streams.
 
 pub mod archive;
+#[cfg(test)]
+mod cluster_tests;
 mod core;
 pub mod definition;
 pub mod detect;

@@ -8,6 +8,8 @@
 //! - `edge`: the process, with its watches and servers.
 //! - [`plane`]: the control plane's certificates, apps and backups, for `allot kubernetes`.
 
+#[cfg(test)]
+mod cluster_tests;
 mod core;
 mod edge;
 pub mod plane;
