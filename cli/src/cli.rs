@@ -10,7 +10,7 @@ use crate::context::{self, COMMON, Connection, Context};
 use crate::{
     access, app, completions, condor, demo, doctor, events, framework, frameworks, function, help,
     image, job, kubernetes, local, manual, map, network, node, output, pool, role, roles, run,
-    serve, setup, sim, stack, task, top, usage, volume, why,
+    serve, setup, sim, stack, store, task, top, usage, volume, why,
 };
 
 /// The release, the commit if it is known, and the build profile.
@@ -92,6 +92,8 @@ enum Command {
     Volume(volume::Args),
     /// List and remove frameworks
     Framework(framework::Args),
+    /// List, read and delete the records that frameworks keep in the masters' store
+    Store(store::Args),
     /// Inspect, attach to and kill the tasks of any framework
     Task(task::Args),
     /// Manage roles, weights, quotas and preemption
@@ -279,6 +281,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Volume(args) => volume::run(&ctx, args).boxed_local(),
         Command::Framework(args) => framework::run(&ctx, args).boxed_local(),
         Command::Task(args) => task::run(&ctx, args).boxed_local(),
+        Command::Store(args) => store::run(&ctx, args).boxed_local(),
         Command::Role(args) => role::run(&ctx, args).boxed_local(),
         Command::Top => top::run(&ctx).boxed_local(),
         Command::Usage(args) => usage::run(&ctx, args).boxed_local(),

@@ -33,6 +33,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "network",
             "role",
             "framework",
+            "store",
             "image",
             "volume",
             "top",

@@ -55,6 +55,7 @@ mod signals;
 mod sim;
 mod spark;
 mod stack;
+mod store;
 mod task;
 mod top;
 mod usage;

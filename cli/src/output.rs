@@ -85,7 +85,7 @@ pub(crate) fn lines(text: &str) -> String {
 }
 
 /// Control characters, line separators, and those that turn the direction of the text around them.
-fn is_command(c: char) -> bool {
+pub(crate) fn is_command(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 

@@ -58,6 +58,7 @@ mod site;
 mod spark;
 mod stacks;
 mod standby;
+mod store;
 mod teams;
 mod terminal;
 mod tutorial;

@@ -164,6 +164,31 @@ fn told(news: StoreNews) -> BoxStream<allot::StoreWatchEvent> {
 /// The namespace of `allot stack`, which all teams share. Its keys are `TABLE/TEAM/...`.
 const STACKS_NAMESPACE: &str = "allotment/stacks";
 
+/// The namespaces that no client can read or write.
+const MASTERS_NAMESPACES: [&str; 4] = [
+    NAMESPACE,
+    SECRETS_NAMESPACE,
+    crate::core::accounting::NAMESPACE,
+    crate::core::network::NAMESPACE,
+];
+
+/// The audit log's object for a user's commit: the namespace, and the first keys that it deletes.
+fn describe(request: &allot::StoreCommitRequest) -> String {
+    const KEYS_MAX: usize = 8;
+    const KEY_CHARS_MAX: usize = 100;
+    let mut object = format!("namespace {}", request.namespace);
+    let mut deleted = request.operations.iter().filter(|op| op.value.is_none());
+    for (index, op) in deleted.by_ref().take(KEYS_MAX).enumerate() {
+        let key: String = op.key.chars().take(KEY_CHARS_MAX).collect();
+        let separator = if index == 0 { ", deleting" } else { "," };
+        object += &format!("{separator} {key:?}");
+    }
+    match deleted.count() {
+        0 => object,
+        n => format!("{object} and {n} more"),
+    }
+}
+
 /// A key or prefix of a team needs `run:/TEAM`. All others, with the team `-`, need an administrator.
 fn may_use_stacks(call: &Call, key: &str) -> Result<(), Status> {
     let mut parts = key.splitn(3, '/').skip(1);
@@ -187,18 +212,15 @@ impl CoreService {
         keys: &[&str],
         writes: bool,
     ) -> Result<(), Status> {
+        // Listing the empty namespace names all others.
+        if namespace.is_empty() {
+            return call.may(Right::Administer, Object::Cluster);
+        }
         call.about(format!("namespace {namespace}"));
         if namespace == STACKS_NAMESPACE {
             return keys.iter().try_for_each(|key| may_use_stacks(call, key));
         }
-        if [
-            NAMESPACE,
-            SECRETS_NAMESPACE,
-            crate::core::accounting::NAMESPACE,
-            crate::core::network::NAMESPACE,
-        ]
-        .contains(&namespace)
-        {
+        if MASTERS_NAMESPACES.contains(&namespace) {
             return Err(Status::permission_denied(format!(
                 "namespace {namespace} is reserved for the masters; choose another namespace"
             )));
@@ -235,6 +257,9 @@ impl Store for CoreService {
             && matches!(&request.operations[..], [op] if op.key.starts_with("lease/") && op.lease_ms.is_some() && op.expected_version() > 0);
         if call.caller.kind() == Some(Kind::User) && !is_renewal {
             call.audit();
+            if request.namespace != STACKS_NAMESPACE {
+                call.about(describe(&request));
+            }
         }
         let keys: Vec<&str> = request.operations.iter().map(|op| &*op.key).collect();
         self.owns(&call, &request.namespace, &keys, true).await?;
@@ -252,10 +277,17 @@ impl Store for CoreService {
     ) -> Result<Response<Self::ListStream>, Status> {
         let call = Call::of(&request);
         let request = request.into_inner();
+        // A framework's values can be confidential. Those of stacks have only placeholders.
+        if call.caller.kind() == Some(Kind::User) && request.namespace != STACKS_NAMESPACE {
+            call.audit();
+        }
+        let lists_namespaces = request.namespace.is_empty();
         self.owns(&call, &request.namespace, &[&request.prefix], false)
             .await?;
         match self.ask(Request::StoreList(request)).await? {
-            Reply::Entries(entries) => {
+            Reply::Entries(mut entries) => {
+                entries
+                    .retain(|(key, _)| !lists_namespaces || !MASTERS_NAMESPACES.contains(&&**key));
                 let entries = entries.into_iter();
                 let entries = entries.map(|(key, held)| Ok(entry(key.to_string(), held)));
                 Ok(Response::new(Box::pin(futures_util::stream::iter(entries))))

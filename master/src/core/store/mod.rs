@@ -239,7 +239,20 @@ impl Store {
             .map_or(&EMPTY, |space| &space.entries)
     }
 
+    /// The empty namespace has one entry without a value for each other namespace.
     pub(super) fn list(&self, request: &allot::StoreListRequest) -> Present {
+        if request.namespace.is_empty() {
+            let entry = StoredEntry {
+                version: self.version,
+                value: bytes::Bytes::new(),
+                lease_ms: None,
+            };
+            let names = self.spaces.keys();
+            let names = names.filter(|name| name.starts_with(&request.prefix));
+            return names
+                .map(|name| (Arc::clone(name), entry.clone()))
+                .collect();
+        }
         let Some(space) = self.spaces.get(request.namespace.as_str()) else {
             return Vec::new();
         };
