@@ -9,6 +9,7 @@ use allotment_types::{
     AgentId, ExecutorId, FrameworkId, OfferId, Resources, Role, TaskId, Timestamp,
 };
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::wants::{Demand, OfferRequirements, Pending};
 
@@ -390,7 +391,7 @@ pub enum Operation {
 }
 
 /// A task to launch.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Task {
     /// Unique among the framework's live tasks.
     pub id: TaskId,
@@ -412,8 +413,10 @@ pub struct Task {
     /// Free-form, shown to operators.
     pub labels: BTreeMap<String, String>,
     /// Run by the agent; its verdict comes as [`Update::healthy`].
+    #[serde(with = "crate::encoding::optional_message")]
     pub health_check: Option<mesos::HealthCheck>,
     /// For service discovery.
+    #[serde(with = "crate::encoding::optional_message")]
     pub discovery: Option<mesos::DiscoveryInfo>,
     /// Of a task in a group of the default executor: folders that it shares with the others, by
     /// where it finds them, each a path in the executor's sandbox.
@@ -423,7 +426,7 @@ pub struct Task {
 }
 
 /// The size of a terminal in characters; 0 for unknown.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TerminalSize {
     /// Lines.
     pub rows: u16,
@@ -432,7 +435,7 @@ pub struct TerminalSize {
 }
 
 /// What tasks run in that share it. It holds its own resources as long as it is there.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Executor {
     /// Unique among the framework's executors on one agent.
     pub id: ExecutorId,
@@ -473,7 +476,7 @@ impl Executor {
 }
 
 /// What to run.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// `/bin/sh -c LINE`.
     Shell(String),
@@ -489,6 +492,7 @@ pub enum Command {
         /// The executor: one of this description that runs there already, or a new one.
         executor: Box<Executor>,
         /// What the executor is told beside the task's id, name, resources and labels.
+        #[serde(with = "crate::encoding::binary")]
         data: Bytes,
     },
     /// The program that the container's image names, with these arguments instead of its own where
@@ -502,6 +506,7 @@ pub enum Command {
         /// What to run there.
         command: Box<Command>,
         /// The container, as Mesos describes it.
+        #[serde(with = "crate::encoding::message")]
         container: Box<ContainerInfo>,
     },
 }
@@ -532,7 +537,7 @@ impl Command {
 }
 
 /// A file to bring into the sandbox.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Uri {
     /// `file:///path`, `/path`, `http://...` or `https://...`.
     pub value: String,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{ExecutorId, Name, TaskId};
+use serde::{Deserialize, Serialize};
 
 use crate::{Call, Task};
 
@@ -21,13 +22,15 @@ pub struct Extras {
 }
 
 /// What is said in addition of one task.
-#[derive(Debug, Clone, PartialEq, Default)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TaskExtras {
     /// What it may use of cpus and mem (MiB) while its agent has them to spare; may be infinite.
+    #[serde(with = "crate::encoding::limits")]
     pub limits: BTreeMap<Name, f64>,
     /// What its agent finds out again and again without judging it; see
     /// [`crate::Scheduler::check`].
+    #[serde(with = "crate::encoding::optional_message")]
     pub check: Option<mesos::CheckInfo>,
     /// Its account on the agent's host; see [`Task::with_host_user`].
     pub host_user: Option<String>,

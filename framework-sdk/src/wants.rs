@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use allotment_types::{Fixed, Name, Resources, Role};
+use serde::{Deserialize, Serialize};
 
 /// The former name of [`OfferRequirements`].
 pub use self::OfferRequirements as Wants;
@@ -26,7 +27,7 @@ pub struct Constraints {
 }
 
 /// One condition on an agent.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Constraint {
     /// What to look at.
     pub selector: Selector,
@@ -35,7 +36,7 @@ pub struct Constraint {
 }
 
 /// What a constraint looks at.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Selector {
     /// The attribute of this name.
     Attribute(String),
@@ -49,7 +50,7 @@ pub enum Selector {
 
 /// What must hold. An attribute that is no text meets all but the first two, so that the
 /// framework looks for itself.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Predicate {
     /// It is there.
     Exists,

@@ -31,6 +31,7 @@ mod images;
 mod jobs;
 mod kubernetes;
 mod local;
+mod mapreduce;
 mod masters;
 mod membership;
 mod mesos;

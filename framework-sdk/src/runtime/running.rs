@@ -152,6 +152,14 @@ impl Running {
         status.is_ok_and(|status| !matches!(*status, Status::Stopped(_)))
     }
 
+    /// Why no process leads, if none does.
+    pub(crate) fn waiting_reason(&self) -> Option<String> {
+        match &*self.status.borrow() {
+            Status::Waiting(reason) => Some(reason.clone()),
+            Status::Standby(_) | Status::Leading | Status::Stopped(_) => None,
+        }
+    }
+
     /// Finishes the current commit, gives up leadership and stops serving. Tasks keep running.
     pub async fn stop(mut self) {
         self.stop.send_replace(true);

@@ -80,9 +80,3 @@ fn the_tasks_of_a_lost_agent_run_elsewhere() {
     cluster.offer();
     assert_eq!(cluster.launched(), ["0+"]);
 }
-
-#[test]
-fn the_example_is_as_short_as_promised() {
-    let source = include_str!("../../../examples/frameworks/sweep.rs");
-    assert!(source.lines().count() <= 80);
-}

@@ -1,6 +1,8 @@
 //! The test cluster, as a framework's author uses it.
 
 mod cluster;
+mod keeper;
+mod keyed;
 mod storage;
 
 const fn secs(seconds: u64) -> std::time::Duration {

@@ -1,0 +1,376 @@
+//! Offers between their arrival and their answer.
+
+use std::cmp::Ordering;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_types::{OfferId, Resources, TaskId, Timestamp};
+use prost::Message as _;
+
+use super::builder::TaskBuilder;
+use super::calls::SchedulingCall;
+use crate::api::{Command, Offer, Operation, Task};
+use crate::carve;
+use crate::demand::{RunTime, Shape, Waiting};
+use crate::extras::Extras;
+
+/// The most tasks and bytes of one call, before its last task. They keep messages small. The rest
+/// of a full offer comes back at once.
+const LAUNCHES_MAX: usize = 512;
+const CALL_LEN_MAX: usize = 1 << 20;
+
+/// An offer that can still take tasks. It dereferences to the [`Offer`] as it arrived.
+#[derive(Debug)]
+pub struct OpenOffer {
+    offer: Arc<Offer>,
+    /// Other offers of the agent that are answered with it.
+    merged: Vec<OfferId>,
+    earmark: Option<String>,
+    received: Timestamp,
+    /// The time of the current placement.
+    now: Timestamp,
+    is_leaving: bool,
+    free: Resources,
+    tasks: Vec<Task>,
+    operations: Vec<Operation>,
+    extras: Extras,
+    len: usize,
+    refuse_for: Option<Duration>,
+    held_until: Option<Timestamp>,
+}
+
+impl Deref for OpenOffer {
+    type Target = Offer;
+
+    fn deref(&self) -> &Offer {
+        &self.offer
+    }
+}
+
+impl OpenOffer {
+    pub(super) fn new(now: Timestamp, offer: Offer, earmark: Option<String>) -> Self {
+        Self {
+            free: offer.resources.clone(),
+            offer: Arc::new(offer),
+            merged: Vec::new(),
+            earmark,
+            received: now,
+            now,
+            is_leaving: false,
+            tasks: Vec::new(),
+            operations: Vec::new(),
+            extras: Extras::default(),
+            len: 0,
+            refuse_for: None,
+            held_until: None,
+        }
+    }
+
+    /// The offer as it arrived, for use while this value is changed.
+    pub fn offer(&self) -> Arc<Offer> {
+        Arc::clone(&self.offer)
+    }
+
+    /// When it arrived.
+    pub const fn received(&self) -> Timestamp {
+        self.received
+    }
+
+    /// The resources that no launch has taken.
+    pub const fn free(&self) -> &Resources {
+        &self.free
+    }
+
+    /// The key of the only demand entry that may use it.
+    pub fn earmark(&self) -> Option<&str> {
+        self.earmark.as_deref()
+    }
+
+    /// Whether its earmark lets the entry with this key use it.
+    pub fn allows(&self, key: &str) -> bool {
+        self.earmark().is_none_or(|earmark| earmark == key)
+    }
+
+    /// Whether its agent is within the [lead time](super::SchedulingOptions::leave_ahead) of a
+    /// maintenance window, or of the end of its life.
+    pub const fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
+    /// Whether its agent stays long enough for such a task. The master plans by the same rule.
+    pub fn stays_for(&self, run_time: RunTime) -> bool {
+        match run_time {
+            RunTime::Finite => true,
+            RunTime::Unknown | RunTime::Unlimited => !self.is_leaving,
+            RunTime::AtMost(time) => {
+                !(self.unavailability).is_some_and(|away| overlaps(away, self.now, time))
+            }
+        }
+    }
+
+    /// Whether the free resources, reserved ones included, hold one task of this shape.
+    pub fn has_room(&self, shape: &Shape) -> bool {
+        let mut pool = match shape.reserved {
+            Some(wanted) => (self.free).filter(|_, lot| lot.reserved_for().is_some() == wanted),
+            None => self.free.clone(),
+        };
+        if shape.any_ports == 0 && pool.contains(&shape.resources) {
+            return true;
+        }
+        carve(&mut pool, &shape.resources).is_some()
+            && pool.ports().count() >= shape.any_ports.into()
+    }
+
+    /// Whether the first task of an entry of the offer's role may start here, by earmark, room,
+    /// eligible agents and run time. The capacity of an agent group is not checked.
+    pub fn fits(&self, entry: &Waiting) -> bool {
+        let is_eligible = |shape: &Shape| {
+            let groups = shape.eligible.as_deref();
+            groups.is_none_or(|all| all.iter().any(|group| group.agents.contains(&self.agent)))
+        };
+        self.allows(&entry.key)
+            && self.stays_for(entry.run_time)
+            && (entry.tasks.first()).is_some_and(|it| self.has_room(it) && is_eligible(it))
+    }
+
+    /// Whether it has launches or other operations.
+    pub fn is_used(&self) -> bool {
+        !self.tasks.is_empty() || !self.operations.is_empty()
+    }
+
+    /// Whether its call is as large as one should be. Launch nothing more on it.
+    pub const fn is_full(&self) -> bool {
+        self.tasks.len() + self.operations.len() >= LAUNCHES_MAX || self.len >= CALL_LEN_MAX
+    }
+
+    /// Whether [`Self::hold_until`] was called in this placement.
+    pub const fn is_held(&self) -> bool {
+        self.held_until.is_some()
+    }
+
+    /// The approximate size of its call, in bytes.
+    pub const fn call_len(&self) -> usize {
+        self.len
+    }
+
+    /// Counts bytes that your edge adds to the call later, such as secrets.
+    pub const fn grow_call(&mut self, len: usize) {
+        self.len += len;
+    }
+
+    /// Launches a task, and returns its id. Its plain amounts use reserved resources first. The
+    /// master answers a task that does not fit with `TASK_ERROR`.
+    pub fn launch(&mut self, task: TaskBuilder) -> TaskId {
+        let id = || format!("{}.{}", self.offer.id, self.tasks.len());
+        let mut task = task.complete(&self.free, id).build(&mut self.extras);
+        if !is_plain(&self.free)
+            && let Some(carved) = carve(&mut self.free, &task.resources)
+        {
+            task.resources = carved;
+        } else {
+            self.free.subtract(&task.resources);
+        }
+        self.len += task_len(&task);
+        let id = task.id.clone();
+        self.tasks.push(task);
+        id
+    }
+
+    /// Adds an operation, which uses exactly the resources that it names. Operations precede the
+    /// tasks of [`Self::launch`]. Build their tasks with [`Self::extras`].
+    pub fn operate(&mut self, operation: Operation) {
+        if let Operation::LaunchGroup { executor, .. } = &operation {
+            self.free.subtract(&executor.resources);
+        }
+        for task in tasks_of(&operation) {
+            self.free.subtract(&task.resources);
+            self.len += task_len(task);
+        }
+        match (self.operations.last_mut(), operation) {
+            (Some(Operation::Launch(earlier)), Operation::Launch(tasks)) => earlier.extend(tasks),
+            (_, operation) => self.operations.push(operation),
+        }
+    }
+
+    /// The extras of its call.
+    pub const fn extras(&mut self) -> &mut Extras {
+        &mut self.extras
+    }
+
+    /// Sets how long the unused resources are not offered again.
+    pub const fn refuse_for(&mut self, time: Duration) {
+        self.refuse_for = Some(time);
+    }
+
+    /// Keeps an unused offer for the next placement, which then runs at this time at the latest.
+    /// No other framework can use the resources meanwhile.
+    pub const fn hold_until(&mut self, deadline: Timestamp) {
+        self.held_until = Some(deadline);
+    }
+
+    pub(super) const fn held_until(&self) -> Option<Timestamp> {
+        self.held_until
+    }
+
+    pub(super) const fn begin_placement(&mut self, now: Timestamp, is_leaving: bool) {
+        (self.now, self.is_leaving) = (now, is_leaving);
+        (self.held_until, self.refuse_for) = (None, None);
+    }
+
+    pub(super) fn launched(&self) -> impl Iterator<Item = &Task> {
+        self.operations.iter().flat_map(tasks_of).chain(&self.tasks)
+    }
+
+    /// The filter for what is left. The rest of a full offer, and changed resources, are wanted
+    /// again at once. After an earmarked offer the master backs off by itself.
+    pub(super) fn filter(&self, default: Duration) -> Duration {
+        let is_changed = self.operations.iter().any(|it| tasks_of(it).is_empty());
+        let is_wanted = self.is_full() || is_changed || self.earmark.is_some();
+        (self.refuse_for).unwrap_or(if is_wanted { Duration::ZERO } else { default })
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = &OfferId> {
+        std::iter::once(&self.offer.id).chain(&self.merged)
+    }
+
+    pub(super) fn into_call(mut self, refuse_for: Duration) -> SchedulingCall {
+        let (agent, offers) = (self.offer.agent.clone(), self.ids().cloned().collect());
+        if self.operations.is_empty() {
+            return SchedulingCall::Launch {
+                agent,
+                offers,
+                tasks: self.tasks,
+                extras: self.extras,
+                refuse_for,
+            };
+        }
+        if !self.tasks.is_empty() {
+            self.operations.push(Operation::Launch(self.tasks));
+        }
+        SchedulingCall::Operate {
+            agent,
+            offers,
+            operations: self.operations,
+            extras: self.extras,
+            refuse_for,
+        }
+    }
+}
+
+/// The offers of one placement, earmarked ones first. It dereferences to a slice.
+#[derive(Debug, Default)]
+pub struct OfferSet(pub(super) Vec<OpenOffer>);
+
+impl Deref for OfferSet {
+    type Target = [OpenOffer];
+
+    fn deref(&self) -> &[OpenOffer] {
+        &self.0
+    }
+}
+
+impl DerefMut for OfferSet {
+    fn deref_mut(&mut self) -> &mut [OpenOffer] {
+        &mut self.0
+    }
+}
+
+impl OfferSet {
+    /// The offer with the lowest rank among those that fit and are not full. Earmarked offers come
+    /// before all others, and the first of equal ones wins.
+    pub fn best<Rank: Ord>(
+        &mut self,
+        mut fits: impl FnMut(&OpenOffer) -> bool,
+        mut rank: impl FnMut(&OpenOffer) -> Rank,
+    ) -> Option<&mut OpenOffer> {
+        let fitting = self.0.iter_mut().filter(|it| !it.is_full() && fits(it));
+        fitting.min_by_key(|offer| (offer.earmark.is_none(), rank(offer)))
+    }
+
+    /// Sorts the offers for filling them one after the other. Earmarked ones stay first, and equal
+    /// ones keep their order.
+    pub fn rank_by(&mut self, mut compare: impl FnMut(&OpenOffer, &OpenOffer) -> Ordering) {
+        self.0.sort_by(|a, b| {
+            let by_earmark = a.earmark.is_none().cmp(&b.earmark.is_none());
+            by_earmark.then_with(|| compare(a, b))
+        });
+    }
+
+    /// Calls `launch_next` on each offer until it returns false or the offer is full.
+    pub fn fill(&mut self, mut launch_next: impl FnMut(&mut OpenOffer) -> bool) {
+        for offer in &mut self.0 {
+            while !offer.is_full() && launch_next(offer) {}
+        }
+    }
+
+    /// The offer with this id.
+    pub fn find(&mut self, id: &OfferId) -> Option<&mut OpenOffer> {
+        self.0.iter_mut().find(|offer| offer.id == *id)
+    }
+
+    /// Pools these offers into the first of them, for a task that needs them all. Offers that are
+    /// used, or belong to another agent or role than the first, are left out. Use the result in
+    /// this placement: it cannot be held.
+    pub fn merge(&mut self, ids: &[OfferId]) -> Option<&mut OpenOffer> {
+        let (first, others) = ids.split_first()?;
+        let target = self.find(first)?.offer();
+        let is_part = |it: &mut OpenOffer| {
+            others.contains(&it.id)
+                && !it.is_used()
+                && (&it.agent, &it.role) == (&target.agent, &target.role)
+                && it.id != target.id
+        };
+        let parts: Vec<OpenOffer> = self.0.extract_if(.., is_part).collect();
+        let pool = self.find(first)?;
+        for part in parts {
+            pool.free.add(&part.free);
+            pool.merged.extend(part.ids().cloned());
+        }
+        Some(pool)
+    }
+}
+
+/// Whether the window covers part of the next `time`.
+pub(super) fn overlaps(window: crate::Unavailability, now: Timestamp, time: Duration) -> bool {
+    window.start < now + time && (window.duration).is_none_or(|lasts| now < window.start + lasts)
+}
+
+fn is_plain(resources: &Resources) -> bool {
+    resources.iter().all(|(_, lot, _)| lot.is_plain())
+}
+
+fn tasks_of(operation: &Operation) -> &[Task] {
+    match operation {
+        Operation::Launch(tasks) | Operation::LaunchGroup { tasks, .. } => tasks,
+        Operation::Reserve(_)
+        | Operation::Unreserve(_)
+        | Operation::Create(_)
+        | Operation::Destroy(_) => &[],
+    }
+}
+
+/// The approximate size of a task on the wire.
+fn task_len(task: &Task) -> usize {
+    let pairs = task.env.iter().chain(&task.labels);
+    let pairs: usize = pairs.map(|(key, value)| key.len() + value.len() + 8).sum();
+    let uris: usize = task.uris.iter().map(|uri| uri.value.len() + 64).sum();
+    let discovery = task.discovery.as_ref().map_or(0, |it| it.encoded_len());
+    512 + pairs + uris + discovery + command_len(&task.command)
+}
+
+fn command_len(command: &Command) -> usize {
+    let words = |words: &[String]| words.iter().map(|word| word.len() + 4).sum::<usize>();
+    match command {
+        Command::Shell(line) => line.len(),
+        Command::Exec { program, arguments } => program.len() + words(arguments),
+        Command::OfImage { arguments } => words(arguments),
+        Command::InContainer { command, container } => {
+            command_len(command) + container.encoded_len()
+        }
+        Command::InExecutor { executor, data } => {
+            let env = executor.env.iter().map(|(key, it)| key.len() + it.len());
+            data.len() + env.sum::<usize>() + executor.command.as_ref().map_or(0, command_len)
+        }
+    }
+}

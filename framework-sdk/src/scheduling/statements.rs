@@ -1,0 +1,130 @@
+//! What the master is told about waiting work.
+//!
+//! A statement has room for [`ENTRIES_MAX`] entries. If a role has more, those that the master
+//! reports as blocked make way for the others, and are checked again in turn.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use allotment_types::{Role, Timestamp};
+
+use super::calls::{DemandUpdate, SchedulingCall};
+use crate::demand::{Demands, ENTRIES_MAX, Waiting};
+use crate::plan::{Plan, WaitReason};
+
+/// The kinds of reason that no ending task removes.
+const BLOCKED: [&str; 4] = ["occupied", "too-large", "no-agent", "exceeds-quota"];
+/// How long a blocked entry stays out of the statement before it is checked again.
+const RECHECK_AFTER: Duration = Duration::from_secs(30);
+/// How long the master may take to report that a stated entry is still blocked.
+const REPORTED_WITHIN: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+struct BlockedEntry {
+    reason: WaitReason,
+    /// When the master last reported it.
+    reported: Timestamp,
+    /// Since when it is stated again without such a report.
+    unreported_since: Option<Timestamp>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Statements {
+    pub(super) demands: Demands,
+    /// The roles whose statement may be out of date.
+    pub(super) stale: BTreeSet<Role>,
+    /// The roles that want offers.
+    pub(super) active: BTreeSet<Role>,
+    /// By role with too many entries, its blocked ones by key.
+    blocked: BTreeMap<Role, BTreeMap<String, BlockedEntry>>,
+    recheck_at: Option<Timestamp>,
+}
+
+impl Statements {
+    pub(super) fn entries_needed(&self) -> usize {
+        let n_blocked = self.blocked.values().map(BTreeMap::len).max();
+        ENTRIES_MAX + 1 + n_blocked.unwrap_or(0)
+    }
+
+    pub(super) fn remembered_reason(&self, key: &str) -> Option<&WaitReason> {
+        let entry = self.blocked.values().find_map(|role| role.get(key))?;
+        Some(&entry.reason)
+    }
+
+    /// Marks the roles whose choice of entries depends on the master's reasons.
+    pub(super) fn on_reasons(&mut self) {
+        self.stale.extend(self.blocked.keys().cloned());
+    }
+
+    pub(super) fn advance(&mut self, now: Timestamp) {
+        if self.recheck_at.take_if(|at| *at <= now).is_some() {
+            self.on_reasons();
+        }
+    }
+
+    pub(super) const fn next_deadline(&self) -> Option<Timestamp> {
+        self.recheck_at
+    }
+
+    /// The call that states a role's entries, unless the master knows them.
+    pub(super) fn state(
+        &mut self,
+        now: Timestamp,
+        plan: &Plan,
+        role: &Role,
+        (mut entries, needs_offers): (Vec<Waiting>, bool),
+    ) -> Option<SchedulingCall> {
+        // A task that asks for nothing cannot be stated, and takes any offer.
+        let n_entries = entries.len();
+        let is_empty = |shape: &crate::demand::Shape| shape.resources.is_empty();
+        entries.retain(|entry| !entry.tasks.iter().any(is_empty));
+        self.demands.keep_offers = needs_offers || entries.len() < n_entries;
+        if entries.len() > ENTRIES_MAX {
+            self.select(now, plan, role, &mut entries);
+        } else {
+            self.blocked.remove(role);
+        }
+        let parts = self.demands.state(role, entries)?;
+        Some(SchedulingCall::Demand(DemandUpdate(Box::new(parts))))
+    }
+
+    /// Keeps the entries that are not blocked, and then the blocked ones that are due for a check.
+    fn select(&mut self, now: Timestamp, plan: &Plan, role: &Role, entries: &mut Vec<Waiting>) {
+        let blocked = self.blocked.entry(role.clone()).or_default();
+        for reason in plan.reasons.iter().filter(|it| it.role == role.as_str()) {
+            if BLOCKED.contains(&reason.kind.as_str()) {
+                let entry = BlockedEntry {
+                    reason: reason.clone(),
+                    reported: now,
+                    unreported_since: None,
+                };
+                blocked.insert(reason.key.clone(), entry);
+            } else {
+                blocked.remove(&reason.key);
+            }
+        }
+        let keys: BTreeSet<&str> = entries.iter().map(|entry| entry.key.as_str()).collect();
+        blocked.retain(|key, entry| {
+            let is_cleared = (entry.unreported_since).is_some_and(|at| at + REPORTED_WITHIN <= now);
+            keys.contains(key.as_str()) && !is_cleared
+        });
+        let mut order: Vec<usize> = (0..entries.len()).collect();
+        order.sort_by_cached_key(|index| {
+            let entry = blocked.get(&entries[*index].key);
+            entry.map(|it| now.since(it.reported) < RECHECK_AFTER)
+        });
+        let chosen: BTreeSet<usize> = order.into_iter().take(ENTRIES_MAX).collect();
+        let mut indexes = 0..;
+        entries.retain(|entry| {
+            let is_chosen = indexes.next().is_some_and(|index| chosen.contains(&index));
+            if let Some(it) = blocked.get_mut(&entry.key) {
+                let is_unreported = is_chosen && it.reported < now;
+                it.unreported_since = is_unreported.then(|| it.unreported_since.unwrap_or(now));
+            }
+            is_chosen
+        });
+        if !blocked.is_empty() {
+            self.recheck_at.get_or_insert(now + RECHECK_AFTER);
+        }
+    }
+}
