@@ -213,7 +213,7 @@ impl Core {
             Some(previous) => self.unindex(&previous),
             None => {
                 *self.roles.entry(role.clone()).or_default() += 1;
-                self.demand.on_role(&role);
+                self.shared.scheduler.add_role(&role);
                 let function = Function::new(Arc::clone(&stored), role, self.shared.now);
                 self.functions.insert(name.clone(), function);
             }
@@ -254,7 +254,7 @@ impl Core {
             self.deadlines.remove(&(at, name.to_owned()));
         }
         let wanted = std::mem::take(&mut function.scaling.wanted);
-        self.demand.on_wanted(&function, wanted);
+        self.shared.on_wanted(&function, wanted);
         match self.roles.get_mut(&function.role) {
             Some(n) if *n > 1 => *n -= 1,
             _ => drop(self.roles.remove(&function.role)),

@@ -51,9 +51,15 @@ impl Function {
         {
             return format!("a worker is starting on {}", worker.hostname);
         }
-        if !shared.is_connected {
+        if !shared.scheduler.is_connected() {
             return "no master is reachable, so no worker can start; see `allot master check`"
                 .to_owned();
+        }
+        if let Some(refusal) = shared.scheduler.role_refusal(&self.role) {
+            return format!(
+                "the framework may not use the role {}: {refusal}",
+                self.role
+            );
         }
         if let Some((_, failure)) = self
             .start_failures
@@ -63,10 +69,10 @@ impl Function {
         {
             return failure.clone();
         }
-        match shared.plan.reason(name) {
+        match shared.scheduler.wait_reason(name) {
             Some(reason)
                 if reason.kind == "no-agent"
-                    && !shared.plan.agents.is_empty()
+                    && !shared.scheduler.plan().agents.is_empty()
                     && shared.capable_agents().next().is_none() =>
             {
                 "no agent is new enough to run functions; upgrade the agents".to_owned()
@@ -83,7 +89,7 @@ impl Function {
 
     /// The function's interpreter, if every agent reported at its start that it lacks it.
     fn missing_interpreter(&self, shared: &Shared) -> Option<String> {
-        let (definition, agents) = (self.definition(), &shared.plan.agents);
+        let (definition, agents) = (self.definition(), &shared.scheduler.plan().agents);
         let is_from_agent =
             matches!(definition.code, Code::Zip(_)) && !definition.environment.contains_key("PATH");
         let runtime = shared.settings.runtimes.get(&definition.runtime).ok()?;

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use allotment_framework_sdk::api::ContainerInfo;
-use allotment_framework_sdk::demand::{PRIORITY_INTERACTIVE, RunTime, TaskPolicy};
+use allotment_framework_sdk::demand::PRIORITY_INTERACTIVE;
 use allotment_framework_sdk::proto::mesos::{Parameter, container_info};
 use allotment_framework_sdk::proto::usage::OWNER_LABEL;
-use allotment_framework_sdk::{Command, Extras, Name, Offer, Resources, Task, TaskId, Uri};
+use allotment_framework_sdk::scheduling::{OpenOffer, TaskBuilder};
+use allotment_framework_sdk::{Command, Name, Offer, Resources, TaskId, Uri};
 use ring::hmac;
 
 use super::function::{Function, Stored};
@@ -238,13 +239,8 @@ impl Function {
         env
     }
 
-    /// Adds a worker, and returns its task.
-    pub(super) fn launch(
-        &mut self,
-        offer: &Offer,
-        extras: &mut Extras,
-        shared: &mut Shared,
-    ) -> Option<Task> {
+    /// Launches a worker on the offer.
+    pub(super) fn launch(&mut self, offer: &mut OpenOffer, shared: &mut Shared) -> Option<()> {
         let (command, client) = match self.command(&shared.settings) {
             Ok(found) => found,
             Err(error) => {
@@ -260,36 +256,29 @@ impl Function {
         ))
         .ok()?;
         let timeout = Duration::from_secs(self.definition().timeout_secs.into());
-        let mut task = Task::new(id.clone(), self.resources(), command);
-        task.name = format!("function {}", self.name());
-        task.env = self.environment(&id, client, &shared.settings);
-        task.kill_grace = Some(timeout.min(GRACE_MAX) + Duration::from_secs(1));
+        let mut task = TaskBuilder::new(self.resources(), command)
+            .id(id.clone())
+            .name(format!("function {}", self.name()))
+            .envs(self.environment(&id, client, &shared.settings))
+            .kill_grace(timeout.min(GRACE_MAX) + Duration::from_secs(1))
+            .priority(self.priority())
+            .demand_key(self.name())
+            .host_user(self.stored.host_user.clone())
+            .limit(Name::CPUS, f64::INFINITY)
+            .wrapper([worker::COMMAND, "--"]);
         if let Code::Zip(hash) = &self.definition().code {
-            task.uris.push(Uri {
+            task = task.uris([Uri {
                 value: shared.settings.code_url(&self.stored, hash),
                 executable: false,
                 extract: false,
                 cache: true,
                 output_file: Some(worker::ARCHIVE.to_owned()),
-            });
+            }]);
         }
-        task.labels.extend(
-            self.stored
-                .owner
-                .clone()
-                .map(|owner| (OWNER_LABEL.to_owned(), owner)),
-        );
-        let policy = TaskPolicy {
-            priority: self.priority(),
-            run_time: RunTime::Unknown,
-            demand: Some(self.name().to_owned()),
-            budget: None,
-        };
-        policy.write(&mut task.labels);
-        let extras = extras.task(&id);
-        extras.host_user.clone_from(&self.stored.host_user);
-        extras.limits.insert(Name::CPUS, f64::INFINITY);
-        extras.wrapper = vec![worker::COMMAND.to_owned(), "--".to_owned()];
+        if let Some(owner) = &self.stored.owner {
+            task = task.label(OWNER_LABEL, owner);
+        }
+        offer.launch(task);
         let worker = Worker {
             agent: offer.agent.clone(),
             hostname: offer.hostname.clone(),
@@ -306,6 +295,6 @@ impl Function {
         self.scaling.wanted -= 1;
         self.scaling.wanted_since = Some(shared.now);
         shared.counters.launches += 1;
-        Some(task)
+        Some(())
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! - `function`: one function's state. `definitions`: creating, changing and deleting it.
 //! - `dispatch`: calls and maps, and their batches. `events`: the durable queue.
-//! - `workers`: a worker's life. `launch`: its task. `scaling`: how many. `offers`: where.
+//! - `workers`: a worker's life. `launch`: its task. `scaling`: how many. `placement`: where.
 //! - `sharing`: when workers make way for other work.
 //! - `triggers`: schedules, directories and buckets. `explain`: views and `allot why`.
 
@@ -12,7 +12,7 @@ mod events;
 mod explain;
 mod function;
 mod launch;
-mod offers;
+mod placement;
 mod scaling;
 mod sharing;
 #[cfg(test)]
@@ -28,7 +28,8 @@ use allotment_framework_sdk::runtime::{
     Entries as Records, Explanation, Failure, Framework, Input, InputOf, KeyValue, Query,
     RequestId, Start, StepOf,
 };
-use allotment_framework_sdk::{Call, Event, Extras, FrameworkId, Plan, Role, TaskId, Timestamp};
+use allotment_framework_sdk::scheduling::{OfferScheduler, SchedulingOptions, Workload as _};
+use allotment_framework_sdk::{Call, Extras, FrameworkId, Role, TaskId, Timestamp};
 use anyhow::Context as _;
 
 pub(crate) use self::definitions::{Change, not_found};
@@ -43,7 +44,6 @@ use crate::link::{Frame, Item, Outcome};
 use crate::runtimes::Runtimes;
 
 const FRAMEWORK_KEY: &str = "framework";
-const RECONCILE_EVERY: Duration = Duration::from_secs(60);
 
 /// What the core is told at its start.
 #[derive(Debug, Clone)]
@@ -127,8 +127,9 @@ struct Shared {
     now: Timestamp,
     settings: Settings,
     random: fastrand::Rng,
-    is_connected: bool,
-    plan: Plan,
+    scheduler: OfferScheduler,
+    /// The functions that want workers.
+    wanting: BTreeMap<Role, BTreeSet<String>>,
     /// The size of each role's queued and failed events.
     events_len: BTreeMap<Role, usize>,
     counters: Counters,
@@ -137,12 +138,6 @@ struct Shared {
 }
 
 impl Shared {
-    fn call(&mut self, call: Call) {
-        if self.is_connected {
-            self.effects.push(Effect::Call(call, Extras::default()));
-        }
-    }
-
     fn put(&mut self, key: String, value: &impl serde::Serialize) {
         self.persist
             .extend(serde_json::to_vec(value).ok().map(|json| (key, Some(json))));
@@ -173,9 +168,7 @@ pub(crate) struct Core {
     /// The functions that must be looked at before the turn ends.
     dirty: BTreeSet<String>,
     deadlines: BTreeSet<(Timestamp, String)>,
-    reconciled: Timestamp,
     surveying: Surveying,
-    demand: offers::Demand,
     shared: Shared,
 }
 
@@ -197,15 +190,13 @@ impl Framework for Core {
             roles: BTreeMap::new(),
             dirty: BTreeSet::new(),
             deadlines: BTreeSet::new(),
-            reconciled: start.now,
             surveying: Surveying::Off,
-            demand: offers::Demand::new(start.role),
             shared: Shared {
                 now: start.now,
                 settings,
                 random: fastrand::Rng::with_seed(start.seed),
-                is_connected: false,
-                plan: Plan::default(),
+                scheduler: OfferScheduler::new(SchedulingOptions::new(start.role)),
+                wanting: BTreeMap::new(),
                 events_len: BTreeMap::new(),
                 counters: Counters::default(),
                 persist: Vec::new(),
@@ -241,10 +232,9 @@ impl Framework for Core {
             Surveying::At(at) => Some(at),
             Surveying::Off | Surveying::Asked => None,
         };
-        [first, loaded, survey]
+        [first, loaded, survey, self.shared.scheduler.next_deadline()]
             .into_iter()
             .flatten()
-            .chain([self.reconciled + RECONCILE_EVERY])
             .min()
     }
 
@@ -279,8 +269,8 @@ impl Core {
         self.shared.now = now;
         for input in inputs {
             match input {
-                Input::Event(event) => self.on_event(event),
-                Input::Plan(plan) => self.on_plan(plan),
+                Input::Event(event) => self.receive(now, event),
+                Input::Plan(plan) => self.receive_plan(plan),
                 Input::Request(id, request) => self.on_request(id, request),
                 Input::Notice(notice) => self.on_notice(notice),
                 Input::Removed(_) => {
@@ -290,15 +280,16 @@ impl Core {
                 _ => {}
             }
         }
-        if now >= self.reconciled + RECONCILE_EVERY {
-            self.reconcile();
-        }
+        self.place_offers(now);
         let due = self.deadlines.iter().take_while(|(at, _)| *at <= now);
         self.dirty.extend(due.map(|(_, name)| name.clone()));
         while let Some(name) = self.dirty.pop_first() {
             self.settle(&name);
         }
-        self.state_demand();
+        for call in self.finish_turn(now) {
+            let (call, extras) = call.into_parts();
+            self.shared.effects.push(Effect::Call(call, extras));
+        }
         self.survey_if_due();
         StepOf::<Self> {
             persist: std::mem::take(&mut self.shared.persist),
@@ -334,31 +325,11 @@ impl Core {
         }
         let has_spare = function.workers.len() > 1;
         if wanted + function.scaling.wanted > 0 {
-            self.demand.on_wanted(function, wanted);
+            self.shared.on_wanted(function, wanted);
             self.make_room(name);
         }
         if has_spare {
             self.schedule_survey();
-        }
-    }
-
-    fn on_event(&mut self, event: Event) {
-        match event {
-            Event::Subscribed { framework } => {
-                if self.framework.as_ref() != Some(&framework) {
-                    self.shared
-                        .put(FRAMEWORK_KEY.to_owned(), &framework.as_str());
-                    self.framework = Some(framework);
-                }
-                self.shared.is_connected = true;
-                self.demand.reset();
-                self.reconcile();
-            }
-            Event::Disconnected { .. } => self.shared.is_connected = false,
-            Event::Offers(offers) => self.on_offers(offers),
-            Event::InverseOffers(asked) => self.on_inverse_offers(asked),
-            Event::Update(update) => self.on_update(&update),
-            _ => {}
         }
     }
 

@@ -111,10 +111,10 @@ impl Core {
         scaling.pressed = Some(now);
         let kind = self
             .shared
-            .plan
-            .reason(name)
+            .scheduler
+            .wait_reason(name)
             .map(|reason| reason.kind.as_str());
-        if !self.shared.is_connected
+        if !self.shared.scheduler.is_connected()
             || matches!(kind, Some("too-large" | "no-agent" | "exceeds-quota"))
         {
             return;

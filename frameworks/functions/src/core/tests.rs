@@ -3,7 +3,7 @@
 use allotment_framework_sdk::cluster::{Blocked, Share};
 use allotment_framework_sdk::proto::features;
 use allotment_framework_sdk::types::Attribute;
-use allotment_framework_sdk::{AttributeValue, Offer, Resources};
+use allotment_framework_sdk::{AttributeValue, Event, Offer, Resources};
 use ring::hmac;
 
 use super::*;

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use allotment_framework_sdk::runtime::Failure;
-use allotment_framework_sdk::{AgentId, Call, Reason, TaskId, TaskState, Timestamp, Update};
+use allotment_framework_sdk::{AgentId, Reason, TaskId, TaskState, Timestamp, Update};
 use http::StatusCode;
 
 use super::dispatch::{Job, Origin};
@@ -126,7 +126,7 @@ impl Function {
             worker.start_time = shared.now.since(worker.launched);
             if !worker.is_retiring && self.stored.is_image() {
                 self.pulled
-                    .retain(|agent| shared.plan.agents.contains_key(agent));
+                    .retain(|agent| shared.scheduler.plan().agents.contains_key(agent));
                 self.pulled.insert(worker.agent.clone());
             }
             self.scaling.progressed = Some(shared.now);
@@ -248,7 +248,7 @@ impl Function {
     /// Stops and forgets a worker. Its batch is queued again.
     pub(super) fn stop(&mut self, task: &TaskId, shared: &mut Shared) {
         if let Some(worker) = self.workers.remove(task) {
-            kill(task, Some(worker.agent), shared);
+            kill(task, &worker.agent, shared);
             self.requeue(worker.batch);
         }
     }
@@ -257,7 +257,7 @@ impl Function {
         let Some(worker) = self.workers.remove(task) else {
             return;
         };
-        kill(task, Some(worker.agent.clone()), shared);
+        kill(task, &worker.agent, shared);
         let was_ready = matches!(
             worker.phase,
             Phase::Ready | Phase::Disconnected { was_ready: true }
@@ -341,15 +341,11 @@ impl Function {
     }
 }
 
-fn kill(task: &TaskId, agent: Option<AgentId>, shared: &mut Shared) {
+fn kill(task: &TaskId, agent: &AgentId, shared: &mut Shared) {
     shared
         .effects
         .push(Effect::Close(Peer::Worker(task.clone())));
-    shared.call(Call::Kill {
-        task: task.clone(),
-        agent,
-        grace: Some(STOP_GRACE),
-    });
+    shared.scheduler.kill(task, Some(agent), Some(STOP_GRACE));
 }
 
 impl Core {
@@ -379,28 +375,14 @@ impl Core {
                     }
                 }
             }
-            None if is_over || update.state == TaskState::TaskKilling => {}
-            None => kill(task, update.agent.clone(), &mut self.shared),
+            None => {
+                return self
+                    .shared
+                    .scheduler
+                    .discard_orphan(update, Some(STOP_GRACE));
+            }
         }
-        if let Some(acknowledgement) = update.acknowledgement() {
-            self.shared.call(acknowledgement);
-        }
-    }
-
-    /// Asks about the workers that are known, and for the tasks that are not.
-    pub(super) fn reconcile(&mut self) {
-        self.reconciled = self.shared.now;
-        let workers = self
-            .functions
-            .values()
-            .flat_map(|function| &function.workers);
-        let known: Vec<_> = workers
-            .map(|(task, it)| (task.clone(), Some(it.agent.clone())))
-            .collect();
-        if !known.is_empty() {
-            self.shared.call(Call::Reconcile(known));
-        }
-        self.shared.call(Call::Reconcile(Vec::new()));
+        self.shared.scheduler.acknowledge(update);
     }
 
     /// Lets the workers on an agent finish their calls and stop.

@@ -1,0 +1,149 @@
+//! The workers that are wanted, as a workload of the SDK's scheduler.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use allotment_framework_sdk::proto::features::WRAPPER;
+use allotment_framework_sdk::proto::pools::is_model;
+use allotment_framework_sdk::scheduling::{
+    AgentGroup, OfferScheduler, OfferSet, OpenOffer, SchedulingEvent, Shape, VacateReply,
+    VacateRequest, Waiting, Workload,
+};
+use allotment_framework_sdk::{AgentId, Offer, Role, TaskId};
+
+use super::function::Function;
+use super::{Core, FRAMEWORK_KEY, Shared};
+
+impl Shared {
+    /// The running agents that can run workers.
+    pub(super) fn capable_agents(&self) -> impl Iterator<Item = &AgentId> {
+        let agents = self.scheduler.plan().agents.iter();
+        agents
+            .filter(|(id, agent)| !is_model(id.as_str()) && agent.has_feature(WRAPPER))
+            .map(|(id, _)| id)
+    }
+
+    /// Takes note of what a function wants now. `before` is what it wanted.
+    pub(super) fn on_wanted(&mut self, function: &Function, before: usize) {
+        let names = self.wanting.entry(function.role.clone()).or_default();
+        if function.scaling.wanted == 0 {
+            names.remove(function.name());
+        } else if before == 0 {
+            names.insert(function.name().to_owned());
+            self.scheduler.wake();
+        }
+        if names.is_empty() {
+            self.wanting.remove(&function.role);
+        }
+        self.scheduler.demand_changed(&function.role);
+    }
+}
+
+impl Function {
+    fn may_use(&self, agent: &Offer) -> bool {
+        let mut host_user = self.stored.host_user.iter();
+        agent.has_feature(WRAPPER)
+            && host_user.all(|user| agent.accepts_user(user))
+            && !self.start_failures.agents.contains(&agent.agent)
+    }
+}
+
+impl Workload for Core {
+    fn scheduler(&mut self) -> &mut OfferScheduler {
+        &mut self.shared.scheduler
+    }
+
+    fn waiting(&mut self, stale: &BTreeSet<Role>) -> BTreeMap<Role, Vec<Waiting>> {
+        let entries = stale.iter().map(|role| (role.clone(), self.entries(role)));
+        entries.collect()
+    }
+
+    fn place(&mut self, offers: &mut OfferSet) {
+        offers.fill(|offer| self.launch_next(offer).is_some());
+    }
+
+    fn tasks(&self) -> Vec<(TaskId, AgentId)> {
+        let workers = self.functions.values().flat_map(|it| &it.workers);
+        let tasks = workers.map(|(task, worker)| (task.clone(), worker.agent.clone()));
+        tasks.collect()
+    }
+
+    fn on_event(&mut self, event: SchedulingEvent) {
+        match event {
+            SchedulingEvent::Subscribed(id) if self.framework.as_ref() != Some(&id) => {
+                self.shared.put(FRAMEWORK_KEY.to_owned(), &id);
+                self.framework = Some(id);
+            }
+            SchedulingEvent::Update(update) => self.on_update(&update),
+            SchedulingEvent::AgentsWithdrawn(agents) => {
+                self.leave(|worker| agents.contains(&worker.agent));
+            }
+            _ => {}
+        }
+    }
+
+    fn roles(&self) -> BTreeSet<Role> {
+        self.roles.keys().cloned().collect()
+    }
+
+    fn vacate(&mut self, request: &VacateRequest) -> VacateReply {
+        if request.is_due {
+            self.leave(|worker| worker.agent == request.agent);
+        }
+        VacateReply::Accept
+    }
+}
+
+impl Core {
+    /// The functions that want workers in a role: those with the fewest first, then by their wait.
+    fn line(&self, role: &Role) -> Vec<&Function> {
+        let names = self.shared.wanting.get(role).into_iter().flatten();
+        let functions = names.filter_map(|name| self.functions.get(name));
+        let mut line: Vec<_> = functions
+            .filter(|function| function.scaling.wanted > 0)
+            .collect();
+        line.sort_by_key(|function| (function.workers.len(), function.scaling.wanted_since));
+        line
+    }
+
+    fn entries(&self, role: &Role) -> Vec<Waiting> {
+        let scheduler = &self.shared.scheduler;
+        let (line, agents) = (self.line(role), &scheduler.plan().agents);
+        let has_limited_agents = !line.is_empty()
+            && agents
+                .values()
+                .any(|agent| !agent.has_feature(WRAPPER) || agent.is_single_user());
+        let entries = line
+            .iter()
+            .take(scheduler.entries_needed())
+            .map(|function| {
+                let mut shape = Shape::new(function.resources());
+                if has_limited_agents || !function.start_failures.agents.is_empty() {
+                    let usable = agents.iter().filter(|(_, agent)| function.may_use(agent));
+                    shape.eligible = Some(AgentGroup::only(usable.map(|(id, _)| id.clone())));
+                }
+                let mut entry = Waiting::new(function.name(), vec![shape], function.scaling.wanted);
+                entry.ahead = (line.len() > 1).then_some(1);
+                entry.priority = function.priority();
+                if entry.priority > 0 {
+                    entry.count = 1;
+                }
+                entry
+            });
+        entries.collect()
+    }
+
+    /// Launches a worker of the first function in line that fits.
+    fn launch_next(&mut self, offer: &mut OpenOffer) -> Option<()> {
+        let fitting = self.line(&offer.role).into_iter().find(|function| {
+            !offer.is_leaving()
+                && offer.allows(function.name())
+                && function.may_use(offer)
+                && offer.has_room(&Shape::new(function.resources()))
+        });
+        let name = fitting?.name().to_owned();
+        let (function, shared) = self.touch(&name)?;
+        function.launch(offer, shared)?;
+        shared.on_wanted(function, 1);
+        Some(())
+    }
+}
