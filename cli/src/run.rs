@@ -21,8 +21,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
-use allotment_framework_sdk::demand::{Demands, RunTime};
-use allotment_framework_sdk::{Call, Config, Event, Extras, Sandboxes, Scheduler, Update, runtime};
+use allotment_framework_sdk::scheduling::{RunTime, Workload as _};
+use allotment_framework_sdk::{Config, Event, Sandboxes, Scheduler, Update, runtime};
 use allotment_proto::allot::{
     AttachStart, GetAgentRequest, ListAgentsRequest, WaitReason, WhyRequest,
 };
@@ -161,10 +161,7 @@ async fn try_run(ctx: &Context, args: Args) -> anyhow::Result<u8> {
     let mut job = Job {
         ctx,
         scheduler,
-        once: Once::new(task, ports, run_time),
-        role,
-        host_user,
-        demands: Demands::default(),
+        once: Once::new((task, host_user), ports, run_time, role),
         typing: Typing::new(interactive),
         progress: Progress::default(),
         streams: None,
@@ -218,9 +215,6 @@ struct Job<'a> {
     ctx: &'a Context,
     scheduler: Scheduler,
     once: Once,
-    role: Role,
-    host_user: Option<String>,
-    demands: Demands,
     typing: Typing,
     progress: Progress,
     streams: Option<Streams>,
@@ -266,6 +260,8 @@ impl Job<'_> {
                 Stage::Waiting | Stage::Launched { .. } | Stage::Running { .. } => {}
             }
             let waiting = *self.once.stage() == Stage::Waiting;
+            let deadline = self.once.scheduler().next_deadline();
+            let pause = deadline.map(|at| at.since(runtime::now()));
             tokio::select! {
                 n = self.scheduler.next_batch(&mut events) => {
                     if n == 0 {
@@ -274,6 +270,10 @@ impl Job<'_> {
                     for event in events.drain(..) {
                         self.on_event(event).await?;
                     }
+                    self.send_calls().await?;
+                }
+                () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {
+                    self.send_calls().await?;
                 }
                 code = signals.next() => self.on_signal(code).await?,
                 left = self.typing.left() => match left {
@@ -295,8 +295,8 @@ impl Job<'_> {
 
     /// Our reader is gone: so is the reason to go on.
     async fn unread(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
-        let calls = self.once.kill(Duration::ZERO);
-        self.scheduler.call_all(calls).await?;
+        self.once.kill(Duration::ZERO);
+        self.send_calls().await?;
         Err(error)
     }
 
@@ -334,29 +334,26 @@ impl Job<'_> {
                 }
             }
             Event::Update(_) => self.progress.end(),
-            Event::Subscribed { .. } => self.demands.reset(),
-            Event::Offers(_)
-            | Event::Rescinded(_)
+            Event::Subscribed { .. } | Event::Offers(_) => {
+                self.once.receive_plan(self.scheduler.plan());
+            }
+            Event::Rescinded(_)
             | Event::InverseOffers(_)
             | Event::InverseRescinded(_)
             | Event::AgentLost(_)
             | Event::Executor { .. }
             | Event::Rejected { .. } => {}
         }
-        let calls = self.once.step(runtime::now(), event);
+        self.once.receive(runtime::now(), event);
         for place in self.once.reached() {
             note(&place);
         }
-        for call in calls {
-            let mut extras = Extras::default();
-            if let Call::Accept { tasks, .. } = &call {
-                for task in tasks {
-                    extras.task(&task.id).host_user.clone_from(&self.host_user);
-                }
-            }
-            self.scheduler.handle().call_with(call, extras).await?;
-        }
-        if let Some((call, extras)) = self.demands.state(&self.role, self.once.demand()) {
+        Ok(())
+    }
+
+    async fn send_calls(&mut self) -> anyhow::Result<()> {
+        for call in self.once.finish_turn(runtime::now()) {
+            let (call, extras) = call.into_parts();
             self.scheduler.handle().call_with(call, extras).await?;
         }
         Ok(())
@@ -369,8 +366,8 @@ impl Job<'_> {
         };
         self.signalled = Some(code);
         self.n_signals += 1;
-        let calls = self.once.kill(grace);
-        Ok(self.scheduler.call_all(calls).await?)
+        self.once.kill(grace);
+        self.send_calls().await
     }
 
     fn start_streams(&mut self, agent_url: String) {

@@ -2,20 +2,19 @@
 //!
 //! Sockets, output and Ctrl-C are left to [`super`].
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
-use allotment_framework_sdk::demand::{PRIORITY_INTERACTIVE, RunTime, TaskPolicy, Waiting};
-use allotment_framework_sdk::{Call, Event, Offer, Task, Update};
-use allotment_types::{AgentId, TaskId, Timestamp};
+use allotment_framework_sdk::demand::PRIORITY_INTERACTIVE;
+use allotment_framework_sdk::scheduling::{
+    OfferScheduler, OfferSet, RunTime, SchedulingEvent, SchedulingOptions, TaskBuilder, Waiting,
+    Workload,
+};
+use allotment_framework_sdk::{Task, Update};
+use allotment_types::{AgentId, Role, TaskId};
 
 use super::ports::{self, Published};
-
-/// An offer that is too small grows when tasks on its agent end, and comes back at once then;
-/// this only spares the master from offering the same again and again.
-const REFUSE_SMALL: Duration = Duration::from_secs(1);
-/// What the task leaves of its offer is of no use here any more.
-const REFUSE_REST: Duration = Duration::from_secs(3600);
 
 /// The key of the task's demand.
 pub(super) const DEMAND: &str = "task";
@@ -39,7 +38,9 @@ pub(super) enum Stage {
 /// Runs one task once.
 #[derive(Debug)]
 pub(super) struct Once {
+    scheduler: OfferScheduler,
     task: Task,
+    host_user: Option<String>,
     /// Ports of the agent that are to lead to it.
     ports: Vec<Published>,
     /// Where those are reached, until it was told.
@@ -50,28 +51,30 @@ pub(super) struct Once {
     base_id: String,
     launches: u32,
     stage: Stage,
-    killed: Option<Duration>,
+    is_killed: bool,
 }
 
 impl Once {
-    pub(super) fn new(mut task: Task, ports: Vec<Published>, run_time: RunTime) -> Self {
-        TaskPolicy {
-            priority: PRIORITY_INTERACTIVE,
-            demand: Some(DEMAND.to_owned()),
-            run_time,
-            ..TaskPolicy::default()
-        }
-        .write(&mut task.labels);
+    pub(super) fn new(
+        (task, host_user): (Task, Option<String>),
+        ports: Vec<Published>,
+        run_time: RunTime,
+        role: Role,
+    ) -> Self {
+        let mut options = SchedulingOptions::new(role);
+        options.watch_agents = false;
         Self {
+            scheduler: OfferScheduler::new(options),
             base_id: task.id.to_string(),
             task,
+            host_user,
             ports,
             reached: Vec::new(),
             run_time,
             agent: None,
             launches: 0,
             stage: Stage::Waiting,
-            killed: None,
+            is_killed: false,
         }
     }
 
@@ -103,116 +106,45 @@ impl Once {
         }
     }
 
-    /// What waits for resources.
-    pub(super) fn demand(&self) -> Vec<Waiting> {
-        let waits = self.stage == Stage::Waiting && self.killed.is_none();
-        let mut entry = Waiting::new(DEMAND, vec![ports::shape(&self.task, &self.ports)], 1);
-        entry.run_time = self.run_time;
-        Vec::from_iter(waits.then_some(entry))
-    }
-
-    /// Whether the agent leaves, or has maintenance, before the declared run time has passed.
-    fn outlasts(&self, now: Timestamp, offer: &Offer) -> bool {
-        match (self.run_time, offer.unavailability) {
-            (RunTime::AtMost(time), Some(away)) => now + time > away.start,
-            _ => false,
+    /// Asks the task to end; after `grace` it is ended. A task that waits is never launched.
+    pub(super) fn kill(&mut self, grace: Duration) {
+        self.is_killed = true;
+        self.scheduler.all_demand_changed();
+        if self.is_live() {
+            (self.scheduler).kill(&self.task.id, self.agent.as_ref(), Some(grace));
         }
     }
 
-    /// Takes one event and returns the calls to make.
-    pub(super) fn step(&mut self, now: Timestamp, event: Event) -> Vec<Call> {
-        match event {
-            Event::Subscribed { .. } => self.on_subscribed(),
-            Event::Offers(offers) => self.on_offers(now, offers),
-            Event::Update(update) => self.on_update(update),
-            Event::Disconnected { .. }
-            | Event::Rescinded(_)
-            | Event::InverseOffers(_)
-            | Event::InverseRescinded(_)
-            | Event::AgentLost(_)
-            | Event::Executor { .. }
-            | Event::Rejected { .. }
-            | Event::Error(_) => Vec::new(),
-        }
+    fn is_waiting(&self) -> bool {
+        self.stage == Stage::Waiting && !self.is_killed
     }
 
-    /// Asks the task to end; after `grace` it is ended. Nothing to say when it was not launched.
-    pub(super) fn kill(&mut self, grace: Duration) -> Vec<Call> {
-        self.killed = Some(grace);
-        match self.stage {
-            Stage::Launched { .. } | Stage::Running { .. } => vec![Call::Kill {
-                task: self.task.id.clone(),
-                agent: None,
-                grace: Some(grace),
-            }],
-            Stage::Waiting | Stage::Ended { .. } => Vec::new(),
-        }
+    const fn is_live(&self) -> bool {
+        matches!(self.stage, Stage::Launched { .. } | Stage::Running { .. })
     }
 
-    fn on_subscribed(&mut self) -> Vec<Call> {
-        match self.stage {
-            // A kill may have been lost with the connection.
-            Stage::Launched { .. } | Stage::Running { .. } => {
-                let mut calls = vec![Call::Reconcile(vec![(self.task.id.clone(), None)])];
-                if let Some(grace) = self.killed {
-                    calls.extend(self.kill(grace));
-                }
-                calls
-            }
-            Stage::Waiting | Stage::Ended { .. } => Vec::new(),
-        }
-    }
-
-    fn on_offers(&mut self, now: Timestamp, offers: Vec<Offer>) -> Vec<Call> {
-        let mut calls = Vec::new();
-        for offer in offers {
-            if self.stage != Stage::Waiting || self.killed.is_some() {
-                calls.push(offer.decline(REFUSE_REST));
-            } else if !self.outlasts(now, &offer)
-                && let Some((task, reached)) = ports::fit(&self.task, &self.ports, &offer)
-            {
-                self.agent = Some(offer.agent.clone());
-                self.reached = reached;
-                self.launches += 1;
-                self.stage = Stage::Launched {
-                    agent_url: offer.agent_url.clone(),
-                };
-                calls.push(Call::Accept {
-                    agent: offer.agent,
-                    offers: vec![offer.id],
-                    tasks: vec![task],
-                    refuse_for: Some(REFUSE_REST),
-                });
-                calls.push(Call::Suppress);
-            } else {
-                calls.push(offer.decline(REFUSE_SMALL));
-            }
-        }
-        calls
-    }
-
-    fn on_update(&mut self, update: Update) -> Vec<Call> {
-        let mut calls = Vec::from_iter(update.acknowledgement());
+    fn on_update(&mut self, update: Update) {
         if update.task != self.task.id {
-            return calls;
+            return self.scheduler.discard_orphan(&update, None);
         }
-        let is_terminal = update.is_terminal();
         match (&self.stage, update.state) {
             // The offer was gone before the task started: it never ran, so it may run elsewhere.
-            (Stage::Launched { .. }, TaskState::TaskDropped) if self.killed.is_none() => {
+            (Stage::Launched { .. }, TaskState::TaskDropped) if !self.is_killed => {
                 self.stage = Stage::Waiting;
                 let next = format!("{}.{}", self.base_id, self.launches + 1);
                 // A dot and a number make a longer id, not a malformed one.
                 if let Ok(id) = TaskId::parse(&next) {
                     self.task.id = id;
                 }
-                calls.push(Call::Revive);
+                self.scheduler.all_demand_changed();
             }
             (Stage::Launched { agent_url }, TaskState::TaskRunning) => {
                 self.stage = Stage::Running {
                     agent_url: agent_url.clone(),
                 };
             }
+            // The last update is acknowledged after the output is copied. A pool keeps the agent
+            // until then.
             (Stage::Launched { agent_url } | Stage::Running { agent_url }, _)
                 if update.is_terminal() =>
             {
@@ -220,15 +152,64 @@ impl Once {
                     agent_url: Some(agent_url.clone()),
                     update: Box::new(update),
                 };
+                return;
             }
+            (Stage::Ended { .. }, _) if update.is_terminal() => return,
             (Stage::Waiting | Stage::Launched { .. } | Stage::Running { .. }, _)
             | (Stage::Ended { .. }, _) => {}
         }
-        // The last update is acknowledged after the output is copied. A pool keeps the agent until then.
-        if is_terminal && matches!(self.stage, Stage::Ended { .. }) {
-            calls.clear();
+        self.scheduler.acknowledge(&update);
+    }
+}
+
+impl Workload for Once {
+    fn scheduler(&mut self) -> &mut OfferScheduler {
+        &mut self.scheduler
+    }
+
+    fn waiting(&mut self, _: &BTreeSet<Role>) -> BTreeMap<Role, Vec<Waiting>> {
+        let shape = ports::shape(&self.task, &self.ports);
+        let mut entry = Waiting::new(DEMAND, vec![shape], self.is_waiting().into());
+        entry.run_time = self.run_time;
+        BTreeMap::from([(self.scheduler.role().clone(), vec![entry])])
+    }
+
+    fn place(&mut self, offers: &mut OfferSet) {
+        // Without a declared run time, the command takes its chance on an agent that leaves soon.
+        let run_time = match self.run_time {
+            RunTime::Unknown => RunTime::Finite,
+            declared => declared,
+        };
+        offers.fill(|offer| {
+            if self.is_waiting()
+                && offer.stays_for(run_time)
+                && let Some((task, reached)) = ports::fit(&self.task, &self.ports, offer)
+            {
+                let task = TaskBuilder::from(task)
+                    .host_user(self.host_user.clone())
+                    .priority(PRIORITY_INTERACTIVE)
+                    .run_time(self.run_time)
+                    .demand_key(DEMAND);
+                offer.launch(task);
+                (self.agent, self.reached) = (Some(offer.agent.clone()), reached);
+                self.launches += 1;
+                self.stage = Stage::Launched {
+                    agent_url: offer.agent_url.clone(),
+                };
+            }
+            false
+        });
+    }
+
+    fn tasks(&self) -> Vec<(TaskId, AgentId)> {
+        let agent = self.agent.clone().filter(|_| self.is_live());
+        Vec::from_iter(agent.map(|agent| (self.task.id.clone(), agent)))
+    }
+
+    fn on_event(&mut self, event: SchedulingEvent) {
+        if let SchedulingEvent::Update(update) = event {
+            self.on_update(update);
         }
-        calls
     }
 }
 
@@ -236,11 +217,16 @@ impl Once {
 mod tests {
     use super::*;
     use allotment_framework_sdk::testing::Harness;
-    use allotment_framework_sdk::{Command, api};
+    use allotment_framework_sdk::{Call, Command, Event, Timestamp, api};
     use std::cell::RefCell;
     use std::rc::Rc;
 
     type Shared = Rc<RefCell<Once>>;
+
+    fn calls(once: &Shared, now: Timestamp) -> Vec<Call> {
+        let calls = once.borrow_mut().finish_turn(now).into_iter();
+        calls.map(|call| call.into_parts().0).collect()
+    }
 
     fn cluster() -> (
         Shared,
@@ -259,12 +245,16 @@ mod tests {
         let needs = "cpus:2; mem:64".parse().unwrap();
         let task = Task::new("t".parse().unwrap(), needs, Command::Shell("x".to_owned()));
         let once = Rc::new(RefCell::new(Once::new(
-            task,
+            (task, None),
             ports.collect(),
             RunTime::Unknown,
+            Role::star(),
         )));
         let core = once.clone();
-        let mut cluster = Harness::new(move |now, event| core.borrow_mut().step(now, event));
+        let mut cluster = Harness::new(move |now, event| {
+            core.borrow_mut().receive(now, event);
+            calls(&core, now)
+        });
         cluster.subscribed();
         (once, cluster)
     }
@@ -308,7 +298,8 @@ mod tests {
         cluster.agent("big", "cpus:4; mem:1024");
         cluster.offer();
         cluster.running("t");
-        let calls = once.borrow_mut().kill(Duration::from_secs(3));
+        once.borrow_mut().kill(Duration::from_secs(3));
+        let calls = calls(&once, cluster.now());
         assert_eq!(calls.len(), 1);
         cluster.calls();
         cluster.disconnected();
@@ -320,7 +311,7 @@ mod tests {
     #[test]
     fn after_a_kill_nothing_is_launched_any_more() {
         let (once, mut cluster) = cluster();
-        assert!(once.borrow_mut().kill(Duration::ZERO).is_empty());
+        once.borrow_mut().kill(Duration::ZERO);
         cluster.agent("big", "cpus:4; mem:1024");
         cluster.offer();
         assert!(cluster.live().is_empty());
