@@ -110,9 +110,11 @@ impl Core {
                         .insert(pod.app.clone());
                 }
                 let alike = app.live.waiting.entry(pod.shape).or_default();
-                self.asking.woken |= alike.is_empty();
+                if alike.is_empty() {
+                    self.scheduler.wake();
+                }
                 alike.insert(pod.number, key.clone());
-                self.asking.changed.insert(app.role.clone());
+                self.scheduler.demand_changed(&app.role);
                 self.stats.waiting += 1;
             }
             State::Launched(run) => {
@@ -145,7 +147,7 @@ impl Core {
                         self.line.remove(&app.role);
                     }
                 }
-                self.asking.changed.insert(app.role.clone());
+                self.scheduler.demand_changed(&app.role);
                 self.stats.waiting -= 1;
             }
             State::Launched(run) => {

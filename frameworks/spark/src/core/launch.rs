@@ -4,15 +4,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_framework_sdk::demand::{PRIORITY_INTERACTIVE, RunTime, TaskPolicy};
+use allotment_framework_sdk::demand::PRIORITY_INTERACTIVE;
 use allotment_framework_sdk::proto::usage::OWNER_LABEL;
-use allotment_framework_sdk::{Command, Name, Ranges, Task, Uri};
+use allotment_framework_sdk::scheduling::{RunTime, TaskBuilder};
+use allotment_framework_sdk::{Command, Name, Ranges, Uri};
 
 use super::Core;
 use super::manifest::Program;
 use super::pod::{APP, Pod, Run};
 
-pub(super) const SCRIPT: &str = include_str!("start.sh");
+const SCRIPT: &str = include_str!("start.sh");
 /// How `start.sh` says that the machine has no fitting Spark, and no Java.
 pub(super) const NO_SPARK: i32 = 121;
 pub(super) const NO_JAVA: i32 = 122;
@@ -22,7 +23,7 @@ const GRACE_SECS: (u64, u64) = (60, 3600);
 const ARCHIVES: [&str; 6] = [".tgz", ".tar.gz", ".tar.xz", ".tar.zst", ".tar", ".zip"];
 
 impl Core {
-    pub(super) fn task(&self, pod: &Pod, run: &Run, agent_url: &str) -> Option<Task> {
+    pub(super) fn task(&self, pod: &Pod, run: &Run, agent_url: &str) -> Option<TaskBuilder> {
         let program = pod.program.as_deref()?;
         let mut env = self.environment(pod, program, run);
         for file in ["stdout", "stderr"] {
@@ -66,42 +67,28 @@ impl Core {
             }
         }
         let ports = Ranges::new(run.ports.iter().map(|port| (*port, *port)));
-        let mut labels = BTreeMap::from([(APP.to_owned(), pod.app.clone())]);
-        labels.extend(
-            self.apps
-                .get(&pod.app)?
-                .owner
-                .clone()
-                .map(|owner| (OWNER_LABEL.to_owned(), owner)),
-        );
-        // A driver ends only after its executors have run, so nothing may wait for it.
-        let (priority, run_time) = if pod.is_driver {
-            (PRIORITY_INTERACTIVE, RunTime::Unlimited)
-        } else {
-            (0, RunTime::Unknown)
-        };
-        TaskPolicy {
-            priority,
-            run_time,
-            demand: Some(pod.shape.demand_key(&pod.app)),
-            budget: None,
+        let grace = program.grace_secs.clamp(GRACE_SECS.0, GRACE_SECS.1);
+        let mut task =
+            TaskBuilder::new(pod.shape.scalars().with_ranges(Name::PORTS, ports), command)
+                .id(run.task.clone())
+                .name(&pod.name)
+                .envs(env)
+                .uris(uris)
+                .user(program.user.clone())
+                .host_user(program.host_user.clone())
+                .kill_grace(Duration::from_secs(grace))
+                .label(APP, &pod.app)
+                .demand_key(pod.shape.demand_key(&pod.app));
+        if let Some(owner) = &self.apps.get(&pod.app)?.owner {
+            task = task.label(OWNER_LABEL, owner);
         }
-        .write(&mut labels);
-        Some(Task {
-            name: pod.name.clone(),
-            env,
-            uris,
-            user: program.user.clone(),
-            kill_grace: Some(Duration::from_secs(
-                program.grace_secs.clamp(GRACE_SECS.0, GRACE_SECS.1),
-            )),
-            labels,
-            ..Task::new(
-                run.task.clone(),
-                pod.shape.scalars().with_ranges(Name::PORTS, ports),
-                command,
-            )
-        })
+        // A driver ends only after its executors have run, so nothing may wait for it.
+        if pod.is_driver {
+            task = task
+                .priority(PRIORITY_INTERACTIVE)
+                .run_time(RunTime::Unlimited);
+        }
+        Some(task)
     }
 
     fn environment(&self, pod: &Pod, program: &Program, run: &Run) -> BTreeMap<String, String> {

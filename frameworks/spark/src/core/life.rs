@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use allotment_framework_sdk::{Call, FrameworkId, Reason, TaskState, Update};
+use allotment_framework_sdk::{FrameworkId, Reason, TaskState, Update};
 
 use super::app::{App, End, Outcome};
 use super::launch::{NO_JAVA, NO_SPARK};
@@ -16,7 +16,6 @@ use super::{Core, Effect};
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// While its watch is open it may be told otherwise, or its machine is gone without a word.
 const WATCHING_SILENCE_MAX: Duration = Duration::from_secs(600);
-const RECONCILE_EVERY: Duration = Duration::from_secs(60);
 /// An executor that fails sooner may have failed because of its machine.
 const START: Duration = Duration::from_secs(30);
 /// The grace of tasks whose work nobody wants any more.
@@ -30,13 +29,10 @@ impl Core {
             self.kept.put("framework".to_owned(), &framework.as_str());
             self.framework = Some(framework);
         }
-        self.connected = true;
-        self.asking.begin_anew();
         // Without a master their requests were not answered.
         for app in self.apps.values_mut() {
             app.live.heard = self.now;
         }
-        self.reconcile();
     }
 
     pub(super) fn on_removed(&mut self) {
@@ -48,22 +44,6 @@ impl Core {
                 "the masters removed the framework while it was disconnected",
             );
         }
-    }
-
-    /// Asks about the tasks that are known, and for those that are not.
-    fn reconcile(&mut self) {
-        self.reconciled = self.now;
-        let runs = self
-            .tasks
-            .values()
-            .filter_map(|key| self.pods.get(key)?.run());
-        let known: Vec<_> = runs
-            .map(|run| (run.task.clone(), Some(run.agent.clone())))
-            .collect();
-        if !known.is_empty() {
-            self.call(Call::Reconcile(known));
-        }
-        self.call(Call::Reconcile(Vec::new()));
     }
 
     pub(super) fn on_update(&mut self, update: &Update) {
@@ -79,15 +59,13 @@ impl Core {
         match pod.and_then(|pod| Some((pod.key(), pod.run()?.clone()))) {
             Some((key, run)) if is_over => self.on_over(&key, &run, update),
             Some((key, run)) => self.on_alive(&key, run, update.state),
-            None if is_over || update.state == TaskState::TaskKilling => {}
             // It was given up with its agent, which is back.
-            None => self.call(Call::Kill {
-                task: update.task.clone(),
-                agent: update.agent.clone(),
-                grace: Some(Duration::from_secs(SHORT_GRACE_SECS)),
-            }),
+            None => {
+                let grace = Duration::from_secs(SHORT_GRACE_SECS);
+                return self.scheduler.discard_orphan(update, Some(grace));
+            }
         }
-        self.out.extend(update.acknowledgement().map(Effect::Call));
+        self.scheduler.acknowledge(update);
     }
 
     fn on_alive(&mut self, key: &str, run: Run, state: TaskState) {
@@ -251,14 +229,11 @@ impl Core {
         }
     }
 
-    /// Tells a task that is leaving to end; again whenever it is heard to run, since calls get lost.
+    /// Kills a task that is leaving. A new leader does that when it hears that the task runs.
     fn kill(&mut self, run: &Run) {
         if let Some(leaving) = &run.leaving {
-            self.call(Call::Kill {
-                task: run.task.clone(),
-                agent: Some(run.agent.clone()),
-                grace: leaving.grace_secs.map(Duration::from_secs),
-            });
+            let grace = leaving.grace_secs.map(Duration::from_secs);
+            self.scheduler.kill(&run.task, Some(&run.agent), grace);
         }
     }
 
@@ -295,7 +270,7 @@ impl Core {
 
     pub(super) fn sweep(&mut self) {
         self.swept = self.now;
-        if !self.connected {
+        if !self.scheduler.is_connected() {
             return;
         }
         let silent = self
@@ -321,11 +296,8 @@ impl Core {
             }
         }
         self.forget_old_apps();
-        if self.now.since(self.reconciled) >= RECONCILE_EVERY {
-            self.reconcile();
-        }
         if !self.line.is_empty() {
-            self.asking.changed.extend(self.line.keys().cloned());
+            self.scheduler.all_demand_changed();
             self.out.push(Effect::Survey);
         }
     }

@@ -3,7 +3,7 @@
 //! - [`request`]: Kubernetes' routes, read; [`selector`] and [`manifest`]: what they bring.
 //! - `api`: the answers to them; `render`: a pod as Spark reads it.
 //! - `app`, `pod`: what is known; `books`: the one way to change it; `record`: what is durable.
-//! - `asking`: what is demanded of the master; `offers`: which pod goes where; `launch`: a pod as a
+//! - `demand`: what is demanded of the master; `placement`: which pod goes where; `launch`: a pod as a
 //!   task, which `start.sh` begins.
 //! - `framework`: the core as the SDK's runtime drives it.
 //! - `admission`: the room that a driver needs.
@@ -13,13 +13,13 @@
 mod admission;
 mod api;
 mod app;
-mod asking;
 mod books;
+mod demand;
 mod framework;
 mod launch;
 mod life;
 pub mod manifest;
-mod offers;
+mod placement;
 mod pod;
 mod reach;
 mod record;
@@ -35,6 +35,7 @@ mod why;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use allotment_framework_sdk::scheduling::{OfferScheduler, SchedulingOptions, Workload as _};
 use allotment_framework_sdk::types::Effects;
 use allotment_framework_sdk::types::random::Random;
 use allotment_framework_sdk::{
@@ -111,7 +112,7 @@ pub struct Core {
     random: Random,
     now: Timestamp,
     framework: Option<FrameworkId>,
-    connected: bool,
+    scheduler: OfferScheduler,
     apps: BTreeMap<String, App>,
     pods: BTreeMap<String, Pod>,
     maps: BTreeMap<String, ConfigMap>,
@@ -121,14 +122,11 @@ pub struct Core {
     line: BTreeMap<Role, BTreeSet<String>>,
     /// Namespace and selector of each watch, by the application that it names; `""`: none.
     watches: BTreeMap<String, BTreeMap<RequestId, (String, Selector)>>,
-    asking: asking::Asking,
-    plan: Plan,
     survey: Option<Survey>,
     kept: record::Kept,
     /// Kubernetes' resource version. Never below the time in microseconds, so it grows across restarts.
     version: u64,
     swept: Timestamp,
-    reconciled: Timestamp,
     stats: Stats,
     out: Vec<Effect>,
 }
@@ -140,20 +138,17 @@ impl Core {
             random: Random::new(seed),
             now,
             framework: None,
-            connected: false,
+            scheduler: OfferScheduler::new(SchedulingOptions::new(role)),
             apps: BTreeMap::new(),
             pods: BTreeMap::new(),
             maps: BTreeMap::new(),
             tasks: BTreeMap::new(),
             line: BTreeMap::new(),
             watches: BTreeMap::new(),
-            asking: asking::Asking::new(role),
             survey: None,
-            plan: Plan::default(),
             kept: record::Kept::default(),
             version: 0,
             swept: now,
-            reconciled: now,
             stats: Stats::default(),
             out: Vec::new(),
         }
@@ -164,7 +159,7 @@ impl Core {
         self.now = now;
         self.version = self.version.max(now.as_nanos() / 1000);
         match input {
-            Input::Event(event) => self.on_event(event),
+            Input::Event(event) => self.receive(now, event),
             Input::Request(id, request) => {
                 let (Ok(answer) | Err(answer)) = self.on_request(id, request);
                 self.out.push(Effect::Answer(id, answer));
@@ -174,35 +169,30 @@ impl Core {
                 !watches.is_empty()
             }),
             Input::Survey(survey) => self.survey = Some(survey),
-            Input::Plan(plan) => self.on_plan(plan),
+            Input::Plan(plan) => self.receive_plan(plan),
             Input::Removed => self.on_removed(),
-            Input::Tick => self.sweep(),
+            Input::Tick if self.sweep_at().is_none_or(|at| at <= now) => self.sweep(),
+            Input::Tick => {}
         }
-        self.ask();
+        for call in self.finish_turn(now) {
+            self.out.push(match call.into_parts() {
+                (call, extras) if extras.is_empty() => Effect::Call(call),
+                (call, extras) => Effect::CallWith(call, extras),
+            });
+        }
         Effects {
             persist: self.kept.take(),
             then: std::mem::take(&mut self.out),
         }
     }
 
-    fn on_event(&mut self, event: Event) {
-        match event {
-            Event::Subscribed { framework } => self.on_subscribed(framework),
-            Event::Disconnected { .. } | Event::Error(_) => self.connected = false,
-            Event::Offers(offers) => self.on_offers(offers),
-            Event::InverseOffers(asked) => self.on_inverse_offers(asked),
-            Event::Update(update) => self.on_update(&update),
-            // No offer is held, and of a lost agent's tasks each has an update.
-            Event::Rescinded(_)
-            | Event::InverseRescinded(_)
-            | Event::AgentLost(_)
-            | Event::Executor { .. }
-            | Event::Rejected { .. } => {}
-        }
-    }
-
     /// When [`Input::Tick`] next matters.
     pub fn next_deadline(&self) -> Option<Timestamp> {
+        let scheduler = self.scheduler.next_deadline();
+        self.sweep_at().into_iter().chain(scheduler).min()
+    }
+
+    fn sweep_at(&self) -> Option<Timestamp> {
         (!self.apps.is_empty()).then(|| self.swept + SWEEP_EVERY)
     }
 
@@ -217,12 +207,6 @@ impl Core {
             applications: self.apps.values().filter(|app| app.end.is_none()).count(),
             running: self.tasks.len(),
             ..self.stats
-        }
-    }
-
-    fn call(&mut self, call: Call) {
-        if self.connected {
-            self.out.push(Effect::Call(call));
         }
     }
 }

@@ -28,12 +28,12 @@ fn is_model(agent: &AgentId) -> bool {
 impl Core {
     /// The running agents that take tasks.
     pub(super) fn real_agents(&self) -> impl Iterator<Item = &Offer> {
-        let agents = self.plan.agents.values().map(|agent| &**agent);
+        let agents = self.scheduler.plan().agents.values().map(|agent| &**agent);
         agents.filter(|agent| !is_model(&agent.agent))
     }
 
     pub(super) fn has_pools(&self) -> bool {
-        self.plan.agents.keys().any(is_model)
+        self.scheduler.plan().agents.keys().any(is_model)
     }
 
     /// The cause and the remedy, if the relay rules out every agent for this shape.

@@ -130,15 +130,19 @@ impl Core {
             .waiting
             .get(&shape)
             .and_then(|pods| self.pods.get(pods.values().next()?));
-        if let Some((cause, remedy)) = self.out_of_reach(shape).filter(|_| self.connected) {
-            let reason = pod.and_then(|pod| self.plan.reason(&shape.demand_key(&pod.app)));
+        if let Some((cause, remedy)) = self
+            .out_of_reach(shape)
+            .filter(|_| self.scheduler.is_connected())
+        {
+            let reason =
+                pod.and_then(|pod| self.scheduler.wait_reason(&shape.demand_key(&pod.app)));
             return match reason.filter(|_| self.has_pools()) {
                 Some(reason) => plain(cause, &format!("{remedy}; otherwise {}", reason.advice)),
                 None => plain(cause, remedy),
             };
         }
-        if let Some(pod) = pod.filter(|_| self.connected)
-            && let Some(reason) = self.plan.reason(&shape.demand_key(&pod.app))
+        if let Some(pod) = pod.filter(|_| self.scheduler.is_connected())
+            && let Some(reason) = self.scheduler.wait_reason(&shape.demand_key(&pod.app))
             && (pod.is_driver
                 || self.survey.is_none()
                 || self.has_pools()
@@ -151,7 +155,11 @@ impl Core {
             };
             return contended(format!("{rule}{}", reason.cause), reason.advice.clone());
         }
-        let Some(survey) = self.survey.as_ref().filter(|_| self.connected) else {
+        let Some(survey) = self
+            .survey
+            .as_ref()
+            .filter(|_| self.scheduler.is_connected())
+        else {
             return plain(
                 "no master is responding",
                 "restore the masters; see `allot master list`",

@@ -1,0 +1,186 @@
+//! The pods as a workload of the SDK's scheduler: which pod goes where.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use allotment_framework_sdk::scheduling::{
+    OfferScheduler, OfferSet, OpenOffer, Ranking, SchedulingEvent, VacateReply, VacateRequest,
+    Waiting, Workload,
+};
+use allotment_framework_sdk::{AgentId, Offer, Role, TaskId};
+
+use super::Core;
+use super::pod::{Pod, Run, Shape, State};
+use super::reach::is_relayed;
+
+/// How long a new executor avoids ordinary offers beside its siblings. Such an offer can arrive
+/// before the earmarked one that spreads it.
+const SPREAD_WAIT: Duration = Duration::from_millis(100);
+
+impl Pod {
+    /// Whether the agent can run it under its team's account.
+    pub(super) fn is_accepted_by(&self, agent: &Offer) -> bool {
+        let account = self.program.as_ref().and_then(|it| it.host_user.as_ref());
+        account.is_none_or(|account| agent.accepts_user(account))
+    }
+}
+
+impl Workload for Core {
+    fn scheduler(&mut self) -> &mut OfferScheduler {
+        &mut self.scheduler
+    }
+
+    fn waiting(&mut self, stale: &BTreeSet<Role>) -> BTreeMap<Role, Vec<Waiting>> {
+        let entries = stale.iter().map(|it| (it.clone(), self.waiting_in(it)));
+        entries.collect()
+    }
+
+    fn place(&mut self, offers: &mut OfferSet) {
+        let earmarks = offers.iter().filter_map(|offer| offer.earmark());
+        let earmarked: BTreeSet<String> = earmarks.map(str::to_owned).collect();
+        // A driver takes the smaller of its offers and leaves the other to its executor.
+        offers.rank_by(|a, b| Ranking::Pack.score(a, 0).cmp(&Ranking::Pack.score(b, 0)));
+        offers.fill(|offer| {
+            // Pods that this offer passes over may need it after all.
+            if !earmarked.is_empty() {
+                offer.refuse_for(Duration::ZERO);
+            }
+            match self.next_for(offer, &earmarked) {
+                Some(key) if !self.awaits_earmark(&key, offer) => {
+                    self.launch(&key, offer).is_some()
+                }
+                Some(_) if earmarked.is_empty() => {
+                    offer.refuse_for(if offer.is_used() {
+                        Duration::ZERO
+                    } else {
+                        SPREAD_WAIT
+                    });
+                    false
+                }
+                Some(_) | None => false,
+            }
+        });
+    }
+
+    fn tasks(&self) -> Vec<(TaskId, AgentId)> {
+        let pods = self.tasks.values().filter_map(|key| self.pods.get(key));
+        let runs = pods.filter_map(Pod::run);
+        (runs.map(|run| (run.task.clone(), run.agent.clone()))).collect()
+    }
+
+    fn on_event(&mut self, event: SchedulingEvent) {
+        match event {
+            SchedulingEvent::Subscribed(framework) => self.on_subscribed(framework),
+            SchedulingEvent::Update(update) => self.on_update(&update),
+            _ => {}
+        }
+    }
+
+    fn roles(&self) -> BTreeSet<Role> {
+        let going = self.apps.values().filter(|app| app.end.is_none());
+        going.map(|app| app.role.clone()).collect()
+    }
+
+    /// Executors leave in time and hand their shuffle files on. A driver cannot move.
+    fn vacate(&mut self, request: &VacateRequest) -> VacateReply {
+        let pods = self.tasks.values().filter_map(|key| self.pods.get(key));
+        let there = pods.filter(|pod| pod.run().is_some_and(|run| run.agent == request.agent));
+        let mut reply = VacateReply::Accept;
+        for (is_driver, key) in there
+            .map(|pod| (pod.is_driver, pod.key()))
+            .collect::<Vec<_>>()
+        {
+            if is_driver {
+                reply = VacateReply::Decline;
+            } else if request.is_due {
+                let why = "its agent is about to enter a maintenance window";
+                self.stop_pod(&key, why, None);
+            }
+        }
+        reply
+    }
+}
+
+impl Core {
+    fn awaits_earmark(&self, key: &str, offer: &OpenOffer) -> bool {
+        let is_there =
+            |pod: &Pod| !pod.is_driver && pod.run().is_some_and(|run| run.agent == offer.agent);
+        self.real_agents().nth(1).is_some()
+            && offer.earmark().is_none()
+            && self
+                .pods
+                .get(key)
+                .filter(|pod| self.now < pod.created + SPREAD_WAIT)
+                .and_then(|pod| self.apps.get(&pod.app))
+                .is_some_and(|app| {
+                    app.live
+                        .pods
+                        .iter()
+                        .filter_map(|key| self.pods.get(key))
+                        .any(is_there)
+                })
+    }
+
+    /// The oldest pod that fits, of the first application in line that has one.
+    /// Pods with `earmarked` offers at hand use only those, which spreads them.
+    fn next_for(&self, offer: &OpenOffer, earmarked: &BTreeSet<String>) -> Option<String> {
+        let room = &(!offer.is_leaving()).then(|| offer.free().flattened())?;
+        let line = self.in_line(&offer.role).into_iter();
+        line.filter(|(_, app)| !app.live.shuns(&offer.agent, self.now))
+            .find_map(|(id, app)| {
+                let may_use = |shape: &Shape, pod: &Pod| match offer.earmark() {
+                    Some(key) => key == shape.demand_key(id),
+                    None if pod.is_driver && self.scheduler.plan().is_supported => {
+                        self.first_executor(pod).is_none()
+                    }
+                    None => earmarked.is_empty() || !earmarked.contains(&shape.demand_key(id)),
+                };
+                let fitting =
+                    app.live.waiting.iter().filter(|(shape, _)| {
+                        shape.fits(room) && shape.is_relayed == is_relayed(offer)
+                    });
+                let (_, key) = fitting
+                    .filter_map(|(shape, pods)| {
+                        pods.first_key_value().filter(|(_, key)| {
+                            self.pods
+                                .get(*key)
+                                .is_some_and(|pod| may_use(shape, pod) && pod.is_accepted_by(offer))
+                        })
+                    })
+                    .min()?;
+                Some(key.clone())
+            })
+    }
+
+    fn launch(&mut self, key: &str, offer: &mut OpenOffer) -> Option<()> {
+        let pod = self.pods.get(key)?;
+        // A launch that came to nothing is repeated, and no task id is used twice.
+        let id = format!("{}.{:08x}", pod.name, self.random.below(1 << 32));
+        let address = offer
+            .agent_url
+            .strip_prefix("http://")
+            .filter(|_| !is_relayed(offer))
+            .and_then(|place| place.rsplit_once(':'));
+        let run = Run {
+            task: TaskId::parse(&id).ok()?,
+            agent: offer.agent.clone(),
+            host: address
+                .map_or(offer.hostname.as_str(), |(host, _)| host)
+                .to_owned(),
+            ports: offer
+                .free()
+                .ports()
+                .numbers()
+                .take(pod.shape.n_ports.into())
+                .collect(),
+            since: self.now,
+            started: false,
+            leaving: None,
+        };
+        let task = self.task(pod, &run, &offer.agent_url)?;
+        offer.launch(task);
+        self.change_pod(key, |pod| pod.state = State::Launched(run));
+        self.stats.launched += 1;
+        Some(())
+    }
+}
