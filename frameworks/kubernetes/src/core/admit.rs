@@ -185,7 +185,7 @@ impl Core {
             .take()
             .map(|it| it.message)
             .filter(|_| state.failed_launches > 1);
-        (state.killed, state.address, state.unreachable_since) = (None, None, None);
+        (state.address, state.unreachable_since) = (None, None);
         for (container, (_, given)) in state
             .containers
             .iter_mut()

@@ -70,11 +70,10 @@ impl Core {
         let kept = Some(names.clone()).filter(|it| !it.is_empty());
         let before = store(&mut self.budgets.stated, namespace.to_owned(), kept);
         for gone in before.unwrap_or_default().difference(&names) {
-            self.queue.demands.set_budget(gone, None);
+            self.scheduler.set_budget(gone, None);
         }
         for (name, minimum) in minimums {
-            self.queue.demands.set_budget(name, Some(minimum));
+            self.scheduler.set_budget(name, Some(minimum));
         }
-        self.queue.touch();
     }
 }

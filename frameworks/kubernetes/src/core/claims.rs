@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_framework_sdk::{AgentId, Call, Lot, Offer, Operation, Resources, Role, Timestamp};
+use allotment_framework_sdk::scheduling::OpenOffer;
+use allotment_framework_sdk::{AgentId, Lot, Operation, Resources, Role, Timestamp};
 use serde_json::json;
 
 use super::objects::store;
@@ -58,7 +59,7 @@ pub(super) fn reserved_for(volumes: &Resources) -> Resources {
 
 impl Core {
     pub(super) fn has_volume(&self, agent: &AgentId, id: &str) -> bool {
-        let total = self.plan.agents.get(agent);
+        let total = self.scheduler.plan().agents.get(agent);
         total.is_some_and(|it| it.resources.volumes().any(|(_, volume)| volume.id == id))
     }
 
@@ -68,7 +69,9 @@ impl Core {
             .creating
             .get(id)
             .is_some_and(|since| self.now < *since + CREATION);
-        !is_under_way && self.plan.agents.contains_key(agent) && !self.has_volume(agent, id)
+        !is_under_way
+            && self.scheduler.plan().agents.contains_key(agent)
+            && !self.has_volume(agent, id)
     }
 
     pub(super) fn on_class(&mut self, name: String, class: Option<(String, String)>) {
@@ -95,13 +98,6 @@ impl Core {
         });
         self.due
             .extend(released.map(|(name, _)| Work::Volume(name.clone())));
-        let with_disks = self
-            .queue
-            .entries
-            .values()
-            .filter(|entry| !entry.disks.is_empty());
-        let roles: Vec<Role> = with_disks.map(|entry| entry.role.clone()).collect();
-        self.queue.changed.extend(roles);
     }
 
     /// Creates the PersistentVolume once the scheduler has chosen the claim's node.
@@ -185,7 +181,7 @@ impl Core {
     /// Deletes a released PersistentVolume, after its data.
     pub(super) fn sync_volume(&mut self, name: &str) {
         if let Some(role) = self.claims.released.remove(name) {
-            self.queue.changed.insert(role);
+            self.scheduler.demand_changed(&role);
         }
         let Some(volume) = self
             .objects
@@ -208,7 +204,8 @@ impl Core {
             return;
         };
         let data = self
-            .plan
+            .scheduler
+            .plan()
             .agents
             .get(&agent)
             .map(|it| with_id(&it.resources, name));
@@ -216,8 +213,7 @@ impl Core {
             .as_ref()
             .and_then(|it| it.volumes().next()?.0.reserved_for().cloned());
         if let Some(role) = role {
-            self.queue.changed.insert(role.clone());
-            self.queue.has_news = true;
+            self.scheduler.demand_added(&role);
             self.claims.released.insert(name.to_owned(), role);
         } else if self.may_create(&agent, name) || self.nodes.name(&agent).is_none() {
             let options = json!({ "preconditions": { "uid": volume.metadata.uid } });
@@ -230,7 +226,7 @@ impl Core {
     }
 
     /// Uses an offer to destroy the released volumes in it. Returns whether it has any.
-    pub(super) fn destroy_released(&mut self, offer: &Offer) -> bool {
+    pub(super) fn destroy_released(&mut self, offer: &mut OpenOffer) -> bool {
         let released = &self.claims.released;
         let volumes = offer
             .resources
@@ -244,14 +240,9 @@ impl Core {
             self.claims.creating.remove(&volume.id);
             self.schedule(self.now + CREATION, Work::Volume(volume.id.clone()));
         }
-        self.queue.changed.insert(offer.role.clone());
         let unreserve = Operation::Unreserve(reserved_for(&volumes));
-        self.call(Call::Operate {
-            agent: offer.agent.clone(),
-            offers: vec![offer.id.clone()],
-            operations: vec![Operation::Destroy(volumes), unreserve],
-            refuse_for: Some(Duration::ZERO),
-        });
+        offer.operate(Operation::Destroy(volumes));
+        offer.operate(unreserve);
         true
     }
 }

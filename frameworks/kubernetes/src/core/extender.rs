@@ -113,7 +113,8 @@ impl Core {
             return BTreeSet::new();
         }
         let models = self
-            .plan
+            .scheduler
+            .plan()
             .agents
             .values()
             .filter(|it| is_model(it.agent.as_str()));
@@ -253,7 +254,7 @@ impl Core {
     /// Shows the master's new reasons in `kubectl describe pod`.
     pub(super) fn tell_reasons(&mut self) {
         let mut uids = Vec::new();
-        for reason in self.plan.reasons.iter() {
+        for reason in self.scheduler.plan().reasons.iter() {
             let Some(entry) = self.queue.entries.get_mut(&reason.key) else {
                 continue;
             };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_framework_sdk::groups::Progress;
-use allotment_framework_sdk::{AgentId, Call, InverseOffer, TaskId, TaskState, Timestamp, Update};
+use allotment_framework_sdk::{AgentId, TaskId, TaskState, Timestamp, Update};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
@@ -12,10 +12,6 @@ use super::outbox::Slot;
 use super::pod::{Disruption, PodState, Run, Uid};
 use super::{Core, Verb, Work, Write};
 use crate::spec::{Stage, group, list, spec_of, status, support, text};
-
-/// A KILL can be lost, so it is repeated this often.
-const KILL_AGAIN: Duration = Duration::from_secs(20);
-const ASK_AGAIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Updates {
@@ -63,26 +59,6 @@ impl Core {
         }
     }
 
-    pub(super) fn reconcile(&mut self) {
-        let mut tasks = Vec::new();
-        for (uid, state) in &mut self.pods {
-            if let Run::Launched(agent) = &state.run {
-                tasks.extend(
-                    state
-                        .live_tasks()
-                        .map(|task| (task.clone(), Some(agent.clone()))),
-                );
-                state.killed = None;
-                self.due.insert(Work::Pod(uid.clone()));
-            }
-        }
-        for part in tasks.chunks(5000) {
-            self.call(Call::Reconcile(part.to_vec()));
-        }
-        // Finds the tasks whose pods were deleted meanwhile.
-        self.call(Call::Reconcile(Vec::new()));
-    }
-
     pub(super) fn on_update(&mut self, update: Update) {
         let progress = self
             .updates
@@ -128,17 +104,7 @@ impl Core {
                 );
                 self.mark(Work::Pod(uid));
             }
-            _ if !is_over
-                && update.state != TaskState::TaskUnreachable
-                && update.state != TaskState::TaskKilling =>
-            {
-                self.call(Call::Kill {
-                    task: update.task.clone(),
-                    agent: update.agent.clone(),
-                    grace: None,
-                });
-            }
-            _ => {}
+            _ => return self.scheduler.discard_orphan(update, None),
         }
         if let Some(call) = acknowledgement {
             self.call(call);
@@ -226,27 +192,13 @@ impl Core {
     }
 
     fn kill_pod(&mut self, uid: &Uid, agent: &AgentId) {
-        let Some(state) = self.pods.get_mut(uid) else {
+        let Some(state) = self.pods.get(uid) else {
             return;
         };
         let grace = group::grace(&state.pod);
-        let sent = state
-            .killed
-            .filter(|(at, given)| *given <= grace.as_secs() && self.now < *at + KILL_AGAIN);
-        state.killed = sent.or(Some((self.now, grace.as_secs())));
-        let tasks: Vec<TaskId> = state
-            .live_tasks()
-            .filter(|_| sent.is_none())
-            .cloned()
-            .collect();
-        for task in tasks {
-            let (agent, grace) = (Some(agent.clone()), Some(grace));
-            self.call(Call::Kill { task, agent, grace });
+        for task in state.live_tasks() {
+            self.scheduler.kill(task, Some(agent), Some(grace));
         }
-        self.schedule(
-            sent.map_or(self.now, |(at, _)| at) + KILL_AGAIN,
-            Work::Pod(uid.clone()),
-        );
     }
 
     /// The pod has no tasks, and will get none.
@@ -287,24 +239,16 @@ impl Core {
         }
     }
 
-    /// Evicts the pods of an agent whose maintenance window is near, within their budgets.
-    pub(super) fn on_inverse_offers(&mut self, asked: Vec<InverseOffer>) {
-        for asked in asked {
-            let is_near = self.is_near(asked.unavailability);
-            let run = Run::Launched(asked.agent);
-            for state in self
-                .pods
-                .values()
-                .filter(|it| is_near && it.run == run && !it.is_deleted())
-            {
-                if state.controller().is_some_and(|it| it.kind != "DaemonSet") {
-                    let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": state.name() } });
-                    let write = Write::new(Verb::Create, state.path() + "/eviction", &eviction);
-                    self.outbox.put(Slot::Eviction(write.path.clone()), write);
-                }
+    /// Evicts the pods of an agent, within their budgets.
+    pub(super) fn evict_from(&mut self, agent: &AgentId) {
+        let run = Run::Launched(agent.clone());
+        let there = self.pods.values().filter(|it| it.run == run);
+        for state in there.filter(|it| !it.is_deleted()) {
+            if state.controller().is_some_and(|it| it.kind != "DaemonSet") {
+                let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": state.name() } });
+                let write = Write::new(Verb::Create, state.path() + "/eviction", &eviction);
+                self.outbox.put(Slot::Eviction(write.path.clone()), write);
             }
-            let (offers, refuse_for) = (vec![asked.id], Some(ASK_AGAIN));
-            self.call(Call::AcceptInverse { offers, refuse_for });
         }
     }
 }

@@ -7,6 +7,7 @@
 //! - `pod`: what is known of a pod. `admit`: up to its launch. `life`: from there on.
 //!   `report`: its status.
 //! - `queue`: waiting pods as demand. `extender`: the scheduler's calls. `offers`: held offers.
+//!   `workload`: the connection to the SDK's scheduler.
 //! - `nodes`, `services`, `claims`, `files`, `budgets`: one kind of object each. `why`: explanations.
 
 mod admit;
@@ -28,16 +29,15 @@ mod services;
 mod tests;
 mod volume_claims;
 mod why;
+mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use allotment_framework_sdk::runtime::{
     Entries, Explanation, Framework, Input, InputOf, KeyValue, Query, Start, StepOf,
 };
-use allotment_framework_sdk::{
-    AgentId, Call, Event, ExecutorNews, FrameworkId, Plan, Role, Timestamp,
-};
+use allotment_framework_sdk::scheduling::{OfferScheduler, SchedulingOptions, Workload as _};
+use allotment_framework_sdk::{AgentId, Call, FrameworkId, Role, Timestamp};
 
 pub(crate) use self::io::{
     Change, Effect, Failed, Notice, Request, Response, Settings, Verb, Watched, Write,
@@ -70,8 +70,7 @@ pub(crate) struct Core {
     settings: Settings,
     now: Timestamp,
     framework: Option<FrameworkId>,
-    is_connected: bool,
-    plan: Plan,
+    scheduler: OfferScheduler,
     /// The watches that are up to date.
     watched: BTreeSet<Watched>,
     /// Every kind has been listed once. Nothing is decided before that.
@@ -113,8 +112,7 @@ impl Framework for Core {
             settings,
             now: start.now,
             framework: id.transpose()?,
-            is_connected: false,
-            plan: Plan::default(),
+            scheduler: OfferScheduler::new(SchedulingOptions::new(start.role)),
             watched: BTreeSet::new(),
             has_listed: false,
             objects: Objects::default(),
@@ -123,7 +121,7 @@ impl Framework for Core {
             uids: BTreeMap::new(),
             updates: life::Updates::default(),
             nodes: nodes::Nodes::default(),
-            queue: queue::Queue::new(start.role),
+            queue: queue::Queue::default(),
             early_filters: BTreeMap::new(),
             offers: offers::Offers::default(),
             services: services::Services::default(),
@@ -149,8 +147,8 @@ impl Framework for Core {
         self.now = now;
         for input in inputs {
             match input {
-                Input::Event(event) => self.on_event(event),
-                Input::Plan(plan) => self.on_plan(plan),
+                Input::Event(event) => self.receive(now, event),
+                Input::Plan(plan) => self.receive_plan(plan),
                 Input::Request(id, request) => self.on_request(id, request),
                 Input::Notice(notice) => self.on_notice(notice),
                 Input::Removed(_) => self.set_framework(None),
@@ -163,7 +161,9 @@ impl Framework for Core {
 
     fn next_deadline(&self) -> Option<Timestamp> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        timer.into_iter().chain(self.outbox.paused_until()).min()
+        let scheduler = self.scheduler.next_deadline().filter(|_| self.has_listed);
+        let deadlines = [timer, scheduler, self.outbox.paused_until()];
+        deadlines.into_iter().flatten().min()
     }
 
     fn explain(&mut self, _now: Timestamp, query: &Query) -> Vec<Explanation> {
@@ -172,32 +172,6 @@ impl Framework for Core {
 }
 
 impl Core {
-    fn on_event(&mut self, event: Event) {
-        match event {
-            Event::Subscribed { framework } => {
-                self.set_framework(Some(framework));
-                self.is_connected = true;
-                self.queue.on_subscribed();
-                self.resume();
-            }
-            Event::Disconnected { .. } | Event::Error(_) => {
-                self.is_connected = false;
-                self.drop_offers();
-            }
-            Event::Offers(offers) => self.on_offers(offers),
-            Event::Rescinded(offer) => drop(self.drop_offer(&offer)),
-            Event::InverseOffers(asked) => self.on_inverse_offers(asked),
-            Event::Update(update) => self.on_update(update),
-            Event::AgentLost(_) => self.mark(Work::Nodes),
-            Event::Executor {
-                executor,
-                news: ExecutorNews::Message(data),
-                ..
-            } => self.on_files_replaced(executor.as_str(), &data),
-            Event::Executor { .. } | Event::InverseRescinded(_) | Event::Rejected { .. } => {}
-        }
-    }
-
     fn on_notice(&mut self, notice: Notice) {
         match notice {
             Notice::Changed(key, change) => self.on_change(key, change),
@@ -206,20 +180,6 @@ impl Core {
             Notice::Written(slot, result) => self.on_written(slot, result),
             Notice::Resolved(agent, address) => self.on_resolved(agent, address),
             Notice::Agents(agents) => self.on_agents(agents),
-        }
-    }
-
-    fn on_plan(&mut self, plan: Plan) {
-        let before = std::mem::replace(&mut self.plan, plan);
-        if !Arc::ptr_eq(&before.agents, &self.plan.agents) {
-            self.mark(Work::Nodes);
-            self.on_totals_changed();
-        }
-        if !Arc::ptr_eq(&before.reasons, &self.plan.reasons) {
-            self.tell_reasons();
-        }
-        if before.service_problems != self.plan.service_problems {
-            self.on_service_problems(&before.service_problems);
         }
     }
 
@@ -233,14 +193,13 @@ impl Core {
 
     /// Whether both the master and the API server's objects are known.
     const fn is_active(&self) -> bool {
-        self.is_connected && self.has_listed
+        self.scheduler.is_connected() && self.has_listed
     }
 
     /// Repeats what a new connection to the master lacks.
     fn resume(&mut self) {
         if self.is_active() {
             self.mark(Work::Nodes);
-            self.reconcile();
             self.declare_all();
             self.wake_refused();
         }
@@ -253,6 +212,9 @@ impl Core {
                 self.due.insert(work);
             }
         }
+        if self.scheduler.has_offers_to_place(self.now) {
+            self.mark(Work::Offers);
+        }
         while let Some(work) = self.has_listed.then(|| self.due.pop_first()).flatten() {
             match work {
                 Work::Nodes => self.sync_nodes(),
@@ -262,13 +224,19 @@ impl Core {
                 Work::Volume(name) => self.sync_volume(&name),
                 Work::Budgets(namespace) => self.sync_budgets(&namespace),
                 Work::Service(key) => self.sync_service(&key),
-                Work::Offers => self.use_offers(),
+                Work::Offers => self.match_offers(),
             }
         }
         if self.is_active() {
-            self.state_demand();
-            self.return_offers();
             self.send_declarations();
+        }
+        // Without the pods, every task would be an orphan. The scheduler waits for them.
+        let calls = match self.has_listed {
+            true => self.finish_turn(self.now),
+            false => self.scheduler.take_calls(),
+        };
+        for (call, extras) in calls.into_iter().map(|call| call.into_parts()) {
+            self.out.then.push(Effect::Call(call, extras));
         }
         let writes = self.outbox.take(self.now);
         let writes = writes
@@ -294,8 +262,8 @@ impl Core {
     }
 
     fn call(&mut self, call: Call) {
-        if self.is_connected {
-            self.out.then.push(Effect::Call(call, Default::default()));
+        if self.scheduler.is_connected() {
+            self.scheduler.send(call);
         }
     }
 

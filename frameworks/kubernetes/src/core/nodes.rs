@@ -97,10 +97,10 @@ impl Core {
     }
 
     pub(super) fn sync_nodes(&mut self) {
-        if !self.is_connected {
+        if !self.scheduler.is_connected() {
             return;
         }
-        let agents = Arc::clone(&self.plan.agents);
+        let agents = Arc::clone(&self.scheduler.plan().agents);
         let real = agents.values().filter(|it| !is_model(it.agent.as_str()));
         for agent in real.filter(|agent| node::is_capable(agent)) {
             if let Some(address) = self.address_of(agent) {
@@ -218,14 +218,14 @@ impl Core {
     /// Deletes the Nodes of agents that have left, and marks those that take no tasks.
     pub(super) fn on_agents(&mut self, agents: Option<BTreeSet<String>>) {
         self.mark(Work::Nodes);
-        let Some(agents) = agents.filter(|_| self.is_connected) else {
+        let Some(agents) = agents.filter(|_| self.scheduler.is_connected()) else {
             return;
         };
         let absent = self
             .nodes
             .by_agent
             .keys()
-            .filter(|it| !self.plan.agents.contains_key(*it));
+            .filter(|it| !self.scheduler.plan().agents.contains_key(*it));
         for agent in absent.cloned().collect::<Vec<_>>() {
             let Some(node) = self.nodes.by_agent.get_mut(&agent) else {
                 continue;

@@ -1,18 +1,19 @@
-//! Offers that are held briefly for the scheduler, and the launches on them.
+//! The pods' shares in the offers that are held briefly for kube-scheduler, and the launches on them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_framework_sdk::scheduling::{OfferSet, OpenOffer, Workload as _};
 use allotment_framework_sdk::security::teams;
 use allotment_framework_sdk::{
-    AgentId, Call, Extras, Name, Offer, OfferId, Operation, Resources, Timestamp, Unavailability,
-    carve,
+    AgentId, Name, Offer, OfferId, Operation, Resources, Timestamp, carve,
 };
 
 use super::claims::with_id;
 use super::pod::Uid;
 use super::queue::{Entry, Step};
-use super::{Core, Effect, Work};
+use super::{Core, Work};
 
 /// How long an offer that a pod could use is held. Binding a claim takes the scheduler a second.
 const HOLD: Duration = Duration::from_secs(3);
@@ -20,12 +21,6 @@ const HOLD: Duration = Duration::from_secs(3);
 const HOLD_FOR_EXPECTED: Duration = Duration::from_millis(200);
 /// How long a pod that is ready to launch waits for the others in its offer.
 const BATCH_WAIT: Duration = Duration::from_millis(100);
-/// How long an offer that fits no waiting pod is refused. A new pod ends that.
-const REFUSE_FOR: Duration = Duration::from_secs(1);
-/// How long before a maintenance window its agent is left.
-const LEAVE_AHEAD: Duration = Duration::from_secs(180);
-/// Roughly the most bytes in one call. Further pods get another offer.
-const ACCEPT_LEN_MAX: usize = 4 << 20;
 
 /// The part of an offer that is set aside for one pod.
 #[derive(Debug)]
@@ -38,11 +33,11 @@ struct Share {
     taken: Resources,
 }
 
+/// An offer that pods may use, and their shares in it.
 #[derive(Debug)]
 struct Held {
-    offer: Offer,
+    offer: Arc<Offer>,
     earmark: Option<String>,
-    since: Timestamp,
     free: Resources,
     shares: BTreeMap<Uid, Share>,
     /// Since when one of those pods is ready to launch.
@@ -52,56 +47,26 @@ struct Held {
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     held: BTreeMap<OfferId, Held>,
-    /// Declined after the next statement, so that the master does not offer them again at once.
-    unwanted: Vec<(OfferId, Duration)>,
 }
 
 impl Core {
-    pub(super) fn on_offers(&mut self, offers: Vec<Offer>) {
-        for offer in offers {
-            let is_leaving = offer.unavailability.is_some_and(|away| self.is_near(away));
-            if self.destroy_released(&offer) {
-                continue;
-            }
-            if is_leaving || !self.has_listed {
-                self.offers.unwanted.push((offer.id, REFUSE_FOR));
-                continue;
-            }
-            let held = Held {
-                earmark: self.plan.earmark(&offer.id).map(str::to_owned),
-                since: self.now,
-                free: offer.resources.clone(),
-                shares: BTreeMap::new(),
-                ready_since: None,
-                offer,
-            };
-            self.offers.held.insert(held.offer.id.clone(), held);
+    /// Serves the waiting pods. Also without offers, their filter calls need an answer.
+    pub(super) fn match_offers(&mut self) {
+        if self.offers.held.is_empty() && !self.scheduler.has_offers_to_place(self.now) {
+            self.use_offers(&mut OfferSet::default());
+        } else {
+            self.place_offers(self.now);
         }
-        self.mark(Work::Offers);
-    }
-
-    pub(super) fn is_near(&self, away: Unavailability) -> bool {
-        away.start <= self.now + LEAVE_AHEAD
-            && away
-                .duration
-                .is_none_or(|lasts| self.now < away.start + lasts)
     }
 
     /// Forgets an offer. The pods that had a share in it need another.
-    pub(super) fn drop_offer(&mut self, id: &OfferId) -> Option<Offer> {
-        let uids: Vec<Uid> = self.offers.held.get(id)?.shares.keys().cloned().collect();
-        for uid in uids {
+    pub(super) fn drop_offer(&mut self, id: &OfferId) {
+        let shares = self.offers.held.get(id).map(|held| held.shares.keys());
+        for uid in shares.into_iter().flatten().cloned().collect::<Vec<_>>() {
             self.release(&uid);
             self.mark(Work::Pod(uid));
         }
-        self.offers.held.remove(id).map(|held| held.offer)
-    }
-
-    pub(super) fn drop_offers(&mut self) {
-        self.offers.unwanted.clear();
-        for id in self.offers.held.keys().cloned().collect::<Vec<_>>() {
-            self.drop_offer(&id);
-        }
+        self.offers.held.remove(id);
     }
 
     /// Returns a pod's share to its offer.
@@ -178,7 +143,20 @@ impl Core {
     }
 
     /// Matches waiting pods with the held offers, launches what is ready and lets go of the rest.
-    pub(super) fn use_offers(&mut self) {
+    pub(super) fn use_offers(&mut self, offers: &mut OfferSet) {
+        for offer in offers.iter_mut() {
+            let is_new = !self.offers.held.contains_key(&offer.id);
+            if is_new && !self.destroy_released(offer) && !offer.is_leaving() {
+                let held = Held {
+                    offer: offer.offer(),
+                    earmark: offer.earmark().map(str::to_owned),
+                    free: offer.resources.clone(),
+                    shares: BTreeMap::new(),
+                    ready_since: None,
+                };
+                self.offers.held.insert(offer.id.clone(), held);
+            }
+        }
         let keys: Vec<String> = self
             .queue
             .in_order()
@@ -190,7 +168,8 @@ impl Core {
             self.serve_entry(&key, &mut useful);
         }
         let expected: BTreeSet<_> = self.queue.expected.values().cloned().collect();
-        for id in self.offers.held.keys().cloned().collect::<Vec<_>>() {
+        for offer in offers.iter_mut() {
+            let id = offer.id.clone();
             let Some(held) = self.offers.held.get_mut(&id) else {
                 continue;
             };
@@ -198,23 +177,21 @@ impl Core {
             let n_ready = held.shares.keys().filter(is_ready).count();
             let is_useful = useful.contains(&id) || !held.shares.is_empty();
             let until = match (n_ready, is_useful) {
-                (0, true) => held.since + HOLD,
-                (0, false) if expected.contains(&held.offer.role) => held.since + HOLD_FOR_EXPECTED,
+                (0, true) => offer.received() + HOLD,
+                (0, false) if expected.contains(&held.offer.role) => {
+                    offer.received() + HOLD_FOR_EXPECTED
+                }
                 _ if n_ready == held.shares.len() => self.now,
                 _ => *held.ready_since.get_or_insert(self.now) + BATCH_WAIT,
             };
             if self.now < until {
-                self.schedule(until, Work::Offers);
-            } else if n_ready > 0 {
-                self.launch(&id);
-            } else if self.drop_offer(&id).is_some() {
-                let refuse_for = if is_useful {
-                    Duration::ZERO
-                } else {
-                    REFUSE_FOR
-                };
-                self.offers.unwanted.push((id, refuse_for));
+                offer.hold_until(until);
+                continue;
             }
+            if is_useful {
+                offer.refuse_for(Duration::ZERO);
+            }
+            self.launch(offer);
         }
     }
 
@@ -235,7 +212,7 @@ impl Core {
         let is_parked = steps
             .clone()
             .any(|(_, step)| matches!(step, Step::Parked(_)));
-        let is_hopeless = is_parked || self.plan.reason(key).is_some();
+        let is_hopeless = is_parked || self.scheduler.wait_reason(key).is_some();
         let steps = steps.filter(|(_, step)| has_offers || matches!(step, Step::Filtering(..)));
         let mut steps: Vec<(Uid, Step)> = steps
             .map(|(uid, step)| (uid.clone(), step.clone()))
@@ -303,20 +280,15 @@ impl Core {
         (room, nodes.into_iter().collect())
     }
 
-    /// Launches the pods of an offer that are ready.
-    fn launch(&mut self, id: &OfferId) {
-        let Some(held) = self.offers.held.get_mut(id) else {
+    /// Launches the pods of an offer that are ready, and lets go of it. The others get another.
+    fn launch(&mut self, offer: &mut OpenOffer) {
+        let Some(held) = self.offers.held.get_mut(&offer.id) else {
             return;
         };
-        let (mut operations, mut extras, mut launched) =
-            (Vec::new(), Extras::default(), Vec::new());
-        let account = self
-            .settings
-            .is_secured
-            .then(|| teams::account(held.offer.role.as_str()));
-        let mut len = 0;
+        let mut launched = Vec::new();
+        let account = (self.settings.is_secured).then(|| teams::account(offer.role.as_str()));
         for uid in held.shares.keys().cloned().collect::<Vec<_>>() {
-            let state = self.pods.get_mut(&uid).filter(|_| len < ACCEPT_LEN_MAX);
+            let state = self.pods.get_mut(&uid).filter(|_| !offer.is_full());
             let Some((group, state)) = state.and_then(|it| Some((it.prepared.take()?, it))) else {
                 continue;
             };
@@ -324,39 +296,19 @@ impl Core {
                 continue;
             };
             if !share.new_volumes.is_empty() {
-                operations.push(Operation::Reserve(super::claims::reserved_for(
-                    &share.new_volumes,
-                )));
-                operations.push(Operation::Create(share.new_volumes));
+                let disk = super::claims::reserved_for(&share.new_volumes);
+                offer.operate(Operation::Reserve(disk));
+                offer.operate(Operation::Create(share.new_volumes));
             }
-            len += group.len;
+            offer.grow_call(group.len);
             state.files.on_launch(&group);
-            operations.push(group.launch(share.held, account.as_deref(), &mut extras));
+            let launch = group.launch(share.held, account.as_deref(), offer.extras());
+            offer.operate(launch);
             launched.push(uid);
         }
-        let Some(offer) = self.drop_offer(id) else {
-            return;
-        };
+        self.drop_offer(&offer.id);
         for uid in launched {
             self.on_launched(&uid, offer.agent.clone());
-        }
-        self.queue.demands.on_launch(&offer.role);
-        let call = Call::Operate {
-            agent: offer.agent,
-            offers: vec![offer.id],
-            operations,
-            refuse_for: Some(Duration::ZERO),
-        };
-        self.out.then.push(Effect::Call(call, extras));
-    }
-
-    pub(super) fn return_offers(&mut self) {
-        for (id, refuse_for) in std::mem::take(&mut self.offers.unwanted) {
-            self.queue.is_filtered |= !refuse_for.is_zero();
-            self.call(Call::Decline {
-                offers: vec![id],
-                refuse_for: Some(refuse_for),
-            });
         }
     }
 }

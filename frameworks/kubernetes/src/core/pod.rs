@@ -64,8 +64,6 @@ pub(super) struct PodState {
     pub(super) started: Option<Timestamp>,
     pub(super) unreachable_since: Option<Timestamp>,
     pub(super) disruption: Option<Disruption>,
-    /// When its tasks were last told to stop, and with which grace period in seconds.
-    pub(super) killed: Option<(Timestamp, u64)>,
     /// A hash of the last status that was sent, and its conditions.
     pub(super) written: Option<u64>,
     pub(super) conditions: Vec<PodCondition>,
@@ -108,7 +106,6 @@ impl PodState {
             started: stored.start_time.as_ref().map(status::timestamp),
             unreachable_since: None,
             disruption: None,
-            killed: None,
             written: None,
             conditions: list(&stored.conditions).to_vec(),
             unacknowledged: BTreeMap::new(),

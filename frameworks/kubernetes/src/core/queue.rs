@@ -2,17 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_framework_sdk::demand::{AgentGroup, Demands, ENTRIES_MAX, RunTime, Shape, Waiting};
 use allotment_framework_sdk::runtime::RequestId;
-use allotment_framework_sdk::{AgentId, Call, Name, OfferId, Resources, Role, Timestamp, Wants};
+use allotment_framework_sdk::scheduling::{AgentGroup, RunTime, Shape, Waiting};
+use allotment_framework_sdk::{AgentId, Name, OfferId, Resources, Role, Timestamp};
 
 use super::pod::Uid;
-use super::{Core, Effect, Response, Work};
+use super::{Core, Response, Work};
 use crate::spec::volumes::{self, Disk};
 use crate::spec::{fingerprint, resources, spec_of, status};
-
-/// The most roles that the master lets a framework have. Further ones wait for a place.
-const ROLES_MAX: usize = 1000;
 
 /// A pod's place in an entry.
 #[derive(Debug)]
@@ -53,48 +50,14 @@ pub(super) struct Entry {
     pub(super) told: Option<(String, Timestamp)>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Queue {
-    own_role: Role,
     pub(super) entries: BTreeMap<String, Entry>,
     /// The role of each pod that the scheduler has yet to ask about.
     pub(super) expected: BTreeMap<Uid, Role>,
-    pub(super) demands: Demands,
-    subscribed: BTreeSet<Role>,
-    /// Roles whose statement may be out of date.
-    pub(super) changed: BTreeSet<Role>,
-    /// Offers were refused for a while, or are suppressed.
-    pub(super) is_filtered: bool,
-    /// There is a new use for them.
-    pub(super) has_news: bool,
 }
 
 impl Queue {
-    pub(super) fn new(own_role: Role) -> Self {
-        let mut demands = Demands::default();
-        demands.watch_agents = true;
-        Self {
-            own_role,
-            entries: BTreeMap::new(),
-            expected: BTreeMap::new(),
-            demands,
-            subscribed: BTreeSet::new(),
-            changed: BTreeSet::new(),
-            is_filtered: true,
-            has_news: false,
-        }
-    }
-
-    pub(super) fn on_subscribed(&mut self) {
-        self.subscribed.clear();
-        (self.is_filtered, self.has_news) = (true, true);
-    }
-
-    /// Makes the next turn send a statement, which carries the changed budgets.
-    pub(super) fn touch(&mut self) {
-        self.changed.insert(self.own_role.clone());
-    }
-
     /// The entries in the order in which they are served.
     pub(super) fn in_order(&self) -> Vec<(&String, &Entry)> {
         let mut entries: Vec<_> = self.entries.iter().collect();
@@ -131,8 +94,7 @@ impl Core {
             run_time.text(),
         );
         let key = format!("{} {:08x}", state.namespace(), fingerprint(&shape) >> 16);
-        self.queue.changed.insert(role.clone());
-        self.queue.has_news = true;
+        self.scheduler.demand_added(&role);
         let entry = self
             .queue
             .entries
@@ -169,7 +131,7 @@ impl Core {
         };
         if let Some(entry) = self.queue.entries.get_mut(&ticket.key) {
             entry.pods.remove(&(created(&state.pod), uid.clone()));
-            self.queue.changed.insert(entry.role.clone());
+            self.scheduler.demand_changed(&entry.role);
             if entry.pods.is_empty() {
                 self.queue.entries.remove(&ticket.key);
             }
@@ -184,7 +146,7 @@ impl Core {
         self.pods.get_mut(uid)?.ticket.as_mut()
     }
 
-    fn waiting(&self, key: &str, entry: &Entry) -> Waiting {
+    fn demand_entry(&self, key: &str, entry: &Entry) -> Waiting {
         let mut needs = entry.needs.clone();
         let exists = |disk: &&Disk| {
             entry
@@ -211,58 +173,16 @@ impl Core {
         first.map_or(0, |state| state.policy().priority)
     }
 
-    /// Tells the master what has changed.
-    pub(super) fn state_demand(&mut self) {
-        let queue = &self.queue;
-        if queue.subscribed.is_empty() || !queue.changed.is_subset(&queue.subscribed) {
-            self.subscribe_roles();
-        }
-        let changed = std::mem::take(&mut self.queue.changed);
-        let known = changed
-            .iter()
-            .filter(|role| self.queue.subscribed.contains(*role));
-        let mut stated: BTreeMap<&Role, Vec<Waiting>> =
-            known.map(|role| (role, Vec::new())).collect();
-        if !stated.is_empty() {
-            for (key, entry) in self.queue.in_order() {
-                if let Some(all) = stated
-                    .get_mut(&entry.role)
-                    .filter(|it| it.len() < ENTRIES_MAX)
-                {
-                    all.push(self.waiting(key, entry));
-                }
+    /// The demand of these roles.
+    pub(super) fn demand(&self, roles: &BTreeSet<Role>) -> BTreeMap<Role, Vec<Waiting>> {
+        let mut demand: BTreeMap<Role, Vec<Waiting>> = BTreeMap::new();
+        let (entries, limit) = (self.queue.in_order(), self.scheduler.entries_needed());
+        for (key, entry) in entries.iter().filter(|(_, it)| roles.contains(&it.role)) {
+            let of_role = demand.entry(entry.role.clone()).or_default();
+            if of_role.len() < limit {
+                of_role.push(self.demand_entry(key, entry));
             }
         }
-        for (role, waiting) in stated {
-            self.queue.demands.keep_offers = self.claims.wants_offers(role);
-            let call = self.queue.demands.state(role, waiting);
-            self.out
-                .then
-                .extend(call.map(|(call, extras)| Effect::Call(call, extras)));
-        }
-        if std::mem::take(&mut self.queue.has_news) && std::mem::take(&mut self.queue.is_filtered) {
-            self.call(Call::Revive);
-        }
-    }
-
-    fn subscribe_roles(&mut self) {
-        let waiting = self.queue.entries.values().map(|entry| &entry.role);
-        let running = self.pods.values().filter_map(|state| state.role.as_ref());
-        let mut roles = BTreeSet::from([self.queue.own_role.clone()]);
-        for role in waiting.chain(self.claims.roles()).chain(running) {
-            if roles.len() < ROLES_MAX {
-                roles.insert(role.clone());
-            }
-        }
-        if roles == self.queue.subscribed {
-            return;
-        }
-        self.call(Call::Update {
-            roles: roles.iter().cloned().collect(),
-            wants: Wants::default(),
-        });
-        self.queue.demands.reset();
-        self.queue.subscribed.clone_from(&roles);
-        self.queue.changed = roles;
+        demand
     }
 }

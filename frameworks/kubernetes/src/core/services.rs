@@ -7,14 +7,15 @@ use allotment_framework_sdk::proto::allot::service_declaration::Keys;
 use allotment_framework_sdk::proto::allot::{
     DeclaredEndpoint, DeclaredService, ServiceDeclaration,
 };
-use allotment_framework_sdk::{AgentId, Call, TaskId};
+use allotment_framework_sdk::scheduling::SchedulingCall;
+use allotment_framework_sdk::{AgentId, TaskId};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::json;
 
 use super::objects::store;
 use super::pod::Run;
-use super::{Core, Effect, Verb, Work, Write};
+use super::{Core, Verb, Work, Write};
 use crate::spec::{Key, Stage, ZONE, list, service, text};
 
 /// Keeps one call below 1 MiB.
@@ -104,7 +105,8 @@ impl Core {
             warnings.clear();
         }
         let problems = self
-            .plan
+            .scheduler
+            .plan()
             .service_problems
             .iter()
             .filter(|it| it.key == declared.key || it.key.is_empty());
@@ -180,7 +182,10 @@ impl Core {
     }
 
     pub(super) fn on_service_problems(&mut self, before: &[Problem]) {
-        for problem in before.iter().chain(self.plan.service_problems.iter()) {
+        for problem in before
+            .iter()
+            .chain(self.scheduler.plan().service_problems.iter())
+        {
             match service::key_of_name(&problem.key) {
                 Some(key) => drop(self.due.insert(Work::Service(key))),
                 None => self
@@ -221,8 +226,7 @@ impl Core {
                 let keys = services.declared.keys().cloned().collect();
                 call.only = Some(Keys { keys });
             }
-            let (call, extras) = Call::declare(call);
-            self.out.then.push(Effect::Call(call, extras));
+            self.scheduler.send(SchedulingCall::Declare(Box::new(call)));
         }
     }
 }

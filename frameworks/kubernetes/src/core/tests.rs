@@ -4,9 +4,10 @@ use allotment_framework_sdk::groups::{LifecycleStatus, Progress};
 use allotment_framework_sdk::proto::allot::lifecycle_status::{Phase, Run};
 use allotment_framework_sdk::proto::allot::{Ipv4Range, TaskExit};
 use allotment_framework_sdk::{
-    Attribute, AttributeValue, Offer, Source, TaskId, TaskState, Update,
+    Attribute, AttributeValue, Event, Offer, Plan, Source, TaskId, TaskState, Update,
 };
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 use super::outbox::Slot;
 use super::*;

@@ -46,7 +46,8 @@ impl Core {
     pub(super) fn would_lose_claim(&self, pod: &Pod, agent: &AgentId) -> bool {
         let spec = spec_of(pod);
         let mut selected = spec.node_selector.iter().flat_map(|it| it.keys());
-        (self.plan.agents.get(agent)).is_some_and(|it| it.text_attribute(EPHEMERAL).is_some())
+        (self.scheduler.plan().agents.get(agent))
+            .is_some_and(|it| it.text_attribute(EPHEMERAL).is_some())
             && list(&spec.volumes)
                 .iter()
                 .any(|it| it.persistent_volume_claim.is_some())

@@ -25,7 +25,7 @@ impl Core {
     pub(super) fn wait_reason(&self, uid: &str) -> String {
         let state = self.pods.get(uid);
         let ticket = state.and_then(|it| it.ticket.as_ref());
-        match ticket.and_then(|it| self.plan.reason(&it.key)) {
+        match ticket.and_then(|it| self.scheduler.wait_reason(&it.key)) {
             Some(reason) if reason.advice.is_empty() => reason.cause.clone(),
             Some(reason) => format!("{}. {}", reason.cause.trim_end_matches('.'), reason.advice),
             None => {
