@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::api::Update;
-use allotment_framework_sdk::demand::Demands;
+use allotment_framework_sdk::scheduling::{OfferScheduler, Workload as _};
 use allotment_framework_sdk::{Call, Event, Extras, Plan};
 use allotment_types::{AgentId, Effects, FrameworkId, Random, Role, TaskId, Timestamp};
 
@@ -40,10 +40,9 @@ pub use deployments::{backoff, dependencies, deployment, instance, resident, rol
 use deployments::{change, rollback};
 pub use health::check;
 use health::probes;
-pub use placement::{absence, container_info, funnel, place, ports, spread};
-use placement::{disks, launch, offers, roles, task_labels, waiting};
+pub use placement::{container_info, funnel, place, ports, spread};
+use placement::{disks, launch, offers, task_labels, waiting};
 
-use absence::Absences;
 use answer::Answer;
 use app::App;
 use backoff::Backoff;
@@ -273,14 +272,6 @@ enum Link {
     Away { reason: String },
 }
 
-/// What the master was last told about offers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OfferMode {
-    Unknown,
-    Revived,
-    Suppressed,
-}
-
 /// Counts for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
@@ -340,21 +331,16 @@ pub struct Core {
     watches: BTreeMap<AppId, rollback::Watch>,
     next_deployment: u64,
     last_version: Version,
-    offer_mode: OfferMode,
-    /// The instances that the master heard to wait, by role.
-    demands: Demands,
+    scheduler: OfferScheduler,
     app_demands: BTreeMap<AppId, waiting::AppDemand>,
-    plan: Plan,
-    roles: roles::Roles,
+    /// The roles of groups that the framework needs beside its own.
+    roles: BTreeSet<Role>,
     /// The master's.
     region: Option<String>,
-    /// Something changed that filters of earlier offers may hide.
-    news: bool,
     agents: BTreeMap<AgentId, Known>,
     revivals: Revivals,
     /// When offers are wanted anew for apps that wait for an evenly spread place.
     revive_at: Option<Timestamp>,
-    absences: Absences,
     /// Some agent that we are asked to leave may hold nothing of ours any more.
     may_have_left: bool,
     rooms: Option<Vec<AgentRoom>>,
@@ -363,9 +349,6 @@ pub struct Core {
     dirty: BTreeSet<AppId>,
     /// Apps that changed and whose image may have a tag.
     untagged: BTreeSet<AppId>,
-    reconcile_at: Option<Timestamp>,
-    /// When tasks that are unconfirmed are asked about again, and how long after that again.
-    confirm: Option<(Timestamp, Duration)>,
     sizes: BTreeMap<String, usize>,
     stored: usize,
     counters: Stats,
@@ -396,24 +379,18 @@ impl Core {
             watches: BTreeMap::new(),
             next_deployment: 0,
             last_version: Version::default(),
-            offer_mode: OfferMode::Unknown,
-            demands: Demands::default(),
+            scheduler: placement::workload::scheduler(&settings),
             app_demands: BTreeMap::new(),
-            plan: Plan::default(),
-            roles: roles::Roles::default(),
+            roles: BTreeSet::new(),
             region: None,
-            news: false,
             agents: BTreeMap::new(),
             revivals: Revivals::default(),
             revive_at: None,
-            absences: Absences::default(),
             may_have_left: false,
             rooms: None,
             suspects: Arc::default(),
             dirty: BTreeSet::new(),
             untagged: BTreeSet::new(),
-            reconcile_at: None,
-            confirm: None,
             sizes: BTreeMap::new(),
             stored: 0,
             counters: Stats::default(),
@@ -453,6 +430,8 @@ impl Core {
         if has_consequences {
             self.settle(now);
         }
+        let calls = self.scheduler.take_calls();
+        self.emit(calls);
         std::mem::take(&mut self.out)
     }
 
@@ -462,10 +441,13 @@ impl Core {
                 let answer = self.on_request(now, request);
                 self.out.then.push(Effect::Answer { id, answer });
             }
-            Input::Event(event) => self.on_event(now, event),
+            Input::Event(event) => {
+                self.receive(now, event);
+                self.place_offers(now);
+            }
             Input::Updates(updates) => {
                 for update in updates {
-                    self.on_event(now, Event::Update(update));
+                    self.receive(now, Event::Update(update));
                 }
             }
             Input::Probed {
@@ -486,7 +468,7 @@ impl Core {
             Input::Checked { task, found } => self.on_checked(&task, found),
             Input::Suspects(agents) => self.suspects = agents,
             Input::Region(region) => self.region = region,
-            Input::Plan(plan) => self.on_cluster_plan(plan),
+            Input::Plan(plan) => self.receive_plan(plan),
             Input::Removed => self.on_removed(),
             Input::Tick => self.on_tick(now),
         }
@@ -514,7 +496,7 @@ impl Core {
     }
 
     fn call(&mut self, call: Call) {
-        self.out.then.push(Effect::Call(call));
+        self.scheduler.send(call);
     }
 
     fn fleet(&self, app: &AppId) -> impl Iterator<Item = &Instance> {

@@ -374,7 +374,7 @@ impl Core {
 
     pub(super) fn save_absence(&mut self, agent: &AgentId) {
         let key = format!("away/{agent}");
-        let Some(window) = self.absences.window(agent) else {
+        let Some(window) = self.scheduler.vacating(agent) else {
             self.delete(key);
             return;
         };
@@ -450,7 +450,7 @@ impl Core {
                 let version: Version = read(key, value)?;
                 let spec = core.definition(key, &id, version)?;
                 if let Some(role) = core.own_role(&spec) {
-                    core.roles.take_on(role);
+                    core.take_on_role(role);
                 }
                 core.apps.insert(id, AppState::new(spec));
             }
@@ -481,7 +481,7 @@ impl Core {
                     duration: stored.millis.map(Duration::from_millis),
                 };
                 let agent = agent.parse().map_err(|e| bad(key, &e))?;
-                core.absences.restore(agent, window);
+                core.scheduler.resume_vacating(agent, window);
             } else if let Some(app) = key.strip_prefix("rollback") {
                 if let Some(state) = core.apps.get_mut(app) {
                     state.rollback = Some(read(key, value)?);
@@ -554,7 +554,7 @@ impl Core {
             StoredLeft::Agent(agent) => (agent, None),
             StoredLeft::InRole(agent, role) => {
                 let role = Role::parse(&role).map_err(|e| bad(key, &e))?;
-                self.roles.take_on(role.clone());
+                self.take_on_role(role.clone());
                 (agent, Some(role))
             }
         };
@@ -645,8 +645,7 @@ fn load_task(key: &str, task: StoredTask) -> Result<Task, LoadError> {
         staged_at: Timestamp::from_nanos(task.staged_at),
         started_at: task.started_at.map(Timestamp::from_nanos),
         heard: task.heard,
-        unconfirmed: false,
-        ask_at: None,
+        give_up_at: None,
         // Zero: repeat the kill as soon as the master is reached.
         kill_again_at: task.dying.then_some(Timestamp::ZERO),
         unreachable_since: task.unreachable_since.map(Timestamp::from_nanos),

@@ -208,7 +208,7 @@ impl Core {
                 ));
             } else if verdict == "waiting" {
                 (verdict, nearest, no_room) = self.explain_room(app, &mut lines);
-                let mut agents = self.plan.agents.values();
+                let mut agents = self.scheduler.plan().agents.values();
                 if place::avoids_ephemeral(app)
                     && agents.any(|agent| {
                         agent
@@ -224,7 +224,12 @@ impl Core {
                             .to_owned(),
                     );
                 }
-                let mut single = self.plan.agents.values().filter(|it| it.is_single_user());
+                let mut single = self
+                    .scheduler
+                    .plan()
+                    .agents
+                    .values()
+                    .filter(|it| it.is_single_user());
                 if let Some(agent) = single.find(|it| !place::accepts_user(app, &Place::of(it))) {
                     lines.push(format!(
                         "{} runs without root as another user, and refuses its tasks",
@@ -479,7 +484,7 @@ impl Core {
         rooms: &[&'a AgentRoom],
     ) -> Result<Vec<Cow<'a, AgentRoom>>, (String, &'static str)> {
         let role = self.role_of(app);
-        if let Some(said) = self.roles.refusal(&role) {
+        if let Some(said) = self.scheduler.role_refusal(&role) {
             return Err((
                 format!("gets no offers in role {role}: {said}"),
                 "grant the framework permission to run in that role, and restart the app",
@@ -534,10 +539,10 @@ impl Core {
 
     fn absence_of(&self, room: &AgentRoom) -> Option<String> {
         let agent = room.id.parse().ok()?;
-        if self.absences.has_begun(self.now, &agent) {
+        if self.is_draining(&agent) {
             return Some("the agent is being drained or in maintenance".to_owned());
         }
-        let start = self.absences.window(&agent)?.start;
+        let start = self.scheduler.vacating(&agent)?.start;
         Some(format!(
             "the agent has a maintenance window starting at {}",
             iso(start)

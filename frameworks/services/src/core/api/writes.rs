@@ -442,7 +442,7 @@ impl Core {
             ));
         };
         state.backoff.reset();
-        self.news = true;
+        self.scheduler.wake();
         Ok(Answer::empty(204))
     }
 }

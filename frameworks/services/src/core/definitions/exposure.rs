@@ -48,7 +48,8 @@ impl Core {
             }
         }
         let offered: Vec<_> = self
-            .plan
+            .scheduler
+            .plan()
             .agents
             .values()
             .map(|agent| (&agent.hostname, agent.resources.ports()))

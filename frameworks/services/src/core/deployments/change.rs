@@ -337,7 +337,7 @@ impl Core {
         let goes_back = self.date(&mut app, from.as_deref(), restart, version);
         self.save_app(&app);
         if let Some(role) = self.own_role(&app) {
-            self.roles.take_on(role);
+            self.take_on_role(role);
         }
         let app = Arc::new(*app);
         let versions = self.history.entry(id.clone()).or_default();

@@ -3,11 +3,11 @@
 //! Everything is derived anew from the present state, so that a restarted process continues
 //! where the last one stopped.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use allotment_framework_sdk::Call;
 use allotment_framework_sdk::api::TaskState;
+use allotment_framework_sdk::scheduling::Workload as _;
 use allotment_types::Timestamp;
 
 use crate::core::app::App;
@@ -16,11 +16,12 @@ use crate::core::id::{self, AppId, InstanceId, Version};
 use crate::core::instance::{Goal, Instance};
 use crate::core::rolling::{self, Census};
 use crate::core::spread;
-use crate::core::{Core, Link, OfferMode};
+use crate::core::{Core, Link};
 
 impl Core {
     /// Brings everything that changed to rest and tells the master whether offers are wanted.
     pub(in crate::core) fn settle(&mut self, now: Timestamp) {
+        self.advance_time(now);
         loop {
             while let Some(app) = self.dirty.pop_first() {
                 // A new instance gets traffic before the one that it replaces loses it.
@@ -35,8 +36,7 @@ impl Core {
             }
         }
         self.ask_about_tags();
-        self.settle_offer_mode(now);
-        self.answer_who_asks_us_to_leave();
+        self.report_to_master(now);
     }
 
     fn converge(&mut self, now: Timestamp, app: &AppId) {
@@ -77,13 +77,13 @@ impl Core {
 
     /// Whether instances are on agents that will soon be away.
     fn is_leaving(&self, app: &AppId) -> bool {
-        self.absences.any_soon() && self.fleet(app).any(|i| self.is_on_its_way(i))
+        self.scheduler.is_vacating_any() && self.fleet(app).any(|i| self.is_on_its_way(i))
     }
 
     /// Whether an instance is on an agent that will soon be away.
     fn is_on_its_way(&self, instance: &Instance) -> bool {
         let task = instance.task.as_ref();
-        task.is_some_and(|task| self.absences.is_soon(&task.agent))
+        task.is_some_and(|task| self.scheduler.vacating(&task.agent).is_some())
     }
 
     /// The configuration that stays while an app is restarted.
@@ -192,7 +192,7 @@ impl Core {
             if is_kept {
                 self.save_instance(&spec.id, &id);
             }
-            self.news = true;
+            self.scheduler.wake();
         }
     }
 
@@ -206,7 +206,7 @@ impl Core {
         {
             if instance.task.is_none() && instance.app.version != spec.version {
                 instance.app = Arc::clone(spec);
-                self.news = true;
+                self.scheduler.wake();
             }
         }
     }
@@ -246,7 +246,7 @@ impl Core {
         }
         self.save_instance(app, id);
         self.dirty.insert(app.clone());
-        self.news = true;
+        self.scheduler.wake();
         self.may_have_left = true;
     }
 
@@ -361,58 +361,5 @@ impl Core {
             self.fleet(app)
                 .any(|i| i.goal == Goal::Run && i.task.is_some() && i.config() != config)
         })
-    }
-
-    fn settle_offer_mode(&mut self, now: Timestamp) {
-        if self.link != Link::Up {
-            return;
-        }
-        self.say_roles();
-        let clears_out = self.clears_out(now);
-        self.demands.keep_offers = clears_out;
-        self.say_what_waits(now);
-        if !clears_out && !self.wants_offers(now) {
-            if self.offer_mode != OfferMode::Suppressed {
-                self.offer_mode = OfferMode::Suppressed;
-                self.call(Call::Suppress);
-            }
-            self.revive_at = None;
-            self.news = false;
-            return;
-        }
-
-        if self.offer_mode != OfferMode::Revived || self.news {
-            self.revivals
-                .on_revive(now, self.offer_mode != OfferMode::Revived);
-            self.offer_mode = OfferMode::Revived;
-            self.call(Call::Revive);
-        }
-        self.news = false;
-    }
-
-    /// Requests to leave an agent are accepted once nothing of ours is there.
-    fn answer_who_asks_us_to_leave(&mut self) {
-        if !std::mem::take(&mut self.may_have_left)
-            || !self.absences.is_asked()
-            || self.link != Link::Up
-        {
-            return;
-        }
-        let tasks = self.fleets.values().flat_map(BTreeMap::values);
-        let held: BTreeSet<_> = tasks
-            .filter_map(|i| Some(i.task.as_ref()?.agent.clone()))
-            .collect();
-        let offers = self.absences.take_left(|agent| held.contains(agent));
-        for agent in self
-            .absences
-            .forget_vacated(self.now, |agent| held.contains(agent))
-        {
-            self.app_demands.clear();
-            self.save_absence(&agent);
-        }
-        if !offers.is_empty() {
-            let refuse_for = Some(self.settings.decline_for);
-            self.call(Call::AcceptInverse { offers, refuse_for });
-        }
     }
 }

@@ -1,76 +1,19 @@
 //! What the master and the probes report, and what deadlines bring.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
-use allotment_framework_sdk::api::{Call, Event, TaskState, Unavailability, Update};
+use allotment_framework_sdk::api::{Call, TaskState, Update};
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 use serde_json::json;
 
 use crate::core::id::{AppId, InstanceId, iso};
 use crate::core::instance::{Goal, Instance};
 use crate::core::record::Failure;
-use crate::core::{Core, Effect, Link, OfferMode, probes};
-
-/// The first and the longest pause between two questions about tasks that the master was silent
-/// about.
-const CONFIRM_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
-
-/// The most tasks that one question names; an id has up to 255 bytes.
-const ASKED_MAX: usize = 10_000;
+use crate::core::{Core, Effect, Link, probes};
 
 impl Core {
-    pub(in crate::core) fn on_event(&mut self, now: Timestamp, event: Event) {
-        match event {
-            Event::Subscribed { framework } => self.on_subscribed(now, framework),
-            Event::Disconnected { reason } | Event::Error(reason) => {
-                self.link = Link::Away { reason };
-                self.offer_mode = OfferMode::Unknown;
-                self.demands.reset();
-                self.tell("scheduler_disconnected_event", Vec::new(), json!({}));
-            }
-            Event::Offers(offers) if offers.is_empty() => {}
-            Event::Offers(offers) => self.on_offers(now, offers),
-            // Offers are answered in the turn in which they come, so none is held.
-            Event::Rescinded(_) => {}
-            Event::Executor {
-                agent,
-                executor,
-                news,
-            } => self.tell_executor(&agent, &executor, &news),
-            Event::InverseOffers(asked) => {
-                for request in asked {
-                    self.on_plan(now, &request.agent, Some(request.unavailability));
-                    self.absences.on_asked(request.id, request.agent);
-                }
-                self.may_have_left = true;
-            }
-            Event::InverseRescinded(offer) => {
-                if let Some(agent) = self.absences.on_rescinded(&offer) {
-                    self.on_plan(now, &agent, None);
-                }
-            }
-            Event::Update(update) => self.on_update(now, &update),
-            Event::AgentLost(agent) => self.forget_agent(&agent),
-            Event::Rejected { call, message } => {
-                if call == "UPDATE_FRAMEWORK" {
-                    self.roles.on_refused(&message);
-                }
-                if call == "ACCEPT" {
-                    self.ask_about(now, |instance| {
-                        instance.task.as_ref().is_some_and(|task| !task.heard)
-                    });
-                }
-            }
-        }
-    }
-
-    fn on_subscribed(&mut self, now: Timestamp, framework: FrameworkId) {
+    pub(in crate::core) fn on_subscribed(&mut self, now: Timestamp, framework: FrameworkId) {
         self.link = Link::Up;
-        self.offer_mode = OfferMode::Unknown;
-        self.demands.reset();
-        self.absences.on_subscribed(now);
-        self.roles.on_subscribed();
         let body = json!({ "frameworkId": framework.as_str(), "master": self.settings.master });
         if self.framework.as_ref() == Some(&framework) {
             self.tell("scheduler_reregistered_event", Vec::new(), body);
@@ -79,13 +22,11 @@ impl Core {
             self.save_framework();
             self.tell("scheduler_registered_event", Vec::new(), body);
         }
-        self.reconcile(now);
-        self.confirm = None;
-        let fleets = self.fleets.values_mut();
+        let (timeout, fleets) = (self.settings.launch_timeout, self.fleets.values_mut());
         for instance in fleets.flat_map(|fleet| fleet.values_mut()) {
-            if let Some(task) = &mut instance.task {
-                task.unconfirmed = true;
-                self.confirm = Some((now + CONFIRM_PAUSES.0, CONFIRM_PAUSES.0));
+            if let Some(task) = instance.task.as_mut().filter(|task| !task.heard) {
+                // The master gets time to answer the reconciliation.
+                task.give_up_at = Some((task.staged_at + timeout).max(now + timeout / 10));
             }
         }
         let dying = self.tasks_where(|i| {
@@ -99,26 +40,12 @@ impl Core {
         self.restart_deadlines(now);
     }
 
-    /// What is heard of an agent's planned absence.
-    pub(in crate::core) fn on_plan(
-        &mut self,
-        now: Timestamp,
-        agent: &AgentId,
-        window: Option<Unavailability>,
-    ) {
-        let window = window.map(|window| (window, self.leave_ahead(agent, window)));
-        if self.absences.on_plan(now, agent, window) {
-            self.on_absence(agent);
-        }
-    }
-
     /// An agent is left from now on, or counts again.
-    fn on_absence(&mut self, agent: &AgentId) {
+    pub(in crate::core) fn on_absence(&mut self, agent: &AgentId) {
         let there = |i: &Instance| i.task.as_ref().is_some_and(|task| task.agent == *agent);
         let apps = self.tasks_where(there).into_iter().map(|(app, _)| app);
         self.dirty.extend(apps);
         self.app_demands.clear();
-        self.news = true;
         self.save_absence(agent);
     }
 
@@ -141,57 +68,6 @@ impl Core {
         }
     }
 
-    /// Asks about tasks, in pieces that fit any message.
-    fn ask(&mut self, asked: Vec<(TaskId, Option<AgentId>)>) {
-        for piece in asked.chunks(ASKED_MAX) {
-            self.call(Call::Reconcile(piece.to_vec()));
-        }
-    }
-
-    /// Asks about every task, and for every task that the master knows.
-    fn reconcile(&mut self, now: Timestamp) {
-        self.reconcile_at = Some(now + self.settings.reconcile_interval);
-        self.ask_about(now, |instance| instance.task.is_some());
-        self.call(Call::Reconcile(Vec::new()));
-    }
-
-    /// Asks again about tasks that the master was silent about when the subscription began: it is
-    /// while it waits for their agents to come back after its own restart, and it does not speak
-    /// up by itself about tasks that it never knew.
-    fn confirm(&mut self, now: Timestamp, pause: Duration) {
-        let fleets = self.fleets.values().flat_map(|fleet| fleet.values());
-        let tasks = fleets.filter_map(|instance| instance.task.as_ref());
-        let unconfirmed = tasks.filter(|task| task.unconfirmed);
-        let asked: Vec<_> = unconfirmed.flat_map(|task| task.live()).collect();
-        self.confirm = None;
-        if !asked.is_empty() {
-            let pause = (pause * 2).min(CONFIRM_PAUSES.1);
-            self.confirm = Some((now + pause, pause));
-            self.ask(asked);
-        }
-    }
-
-    fn ask_about(&mut self, now: Timestamp, which: impl Fn(&Instance) -> bool) {
-        let pause = self.settings.launch_timeout / 10;
-        let mut asked = Vec::new();
-        for instance in self
-            .fleets
-            .values_mut()
-            .flat_map(|fleet| fleet.values_mut())
-        {
-            if !which(instance) {
-                continue;
-            }
-            if let Some(task) = &mut instance.task {
-                if !task.heard {
-                    task.ask_at = Some(now + pause);
-                }
-                asked.extend(task.live());
-            }
-        }
-        self.ask(asked);
-    }
-
     fn tasks_where(&self, which: impl Fn(&Instance) -> bool) -> Vec<(AppId, InstanceId)> {
         let all = self.fleets.iter();
         all.flat_map(|(app, fleet)| fleet.values().map(move |i| (app, i)))
@@ -200,24 +76,19 @@ impl Core {
             .collect()
     }
 
-    fn on_update(&mut self, now: Timestamp, update: &Update) {
-        self.take_update(now, update);
-        if let Some(call) = update.acknowledgement() {
-            self.call(call);
-        }
-    }
-
-    fn take_update(&mut self, now: Timestamp, update: &Update) {
+    pub(in crate::core) fn on_update(&mut self, now: Timestamp, update: &Update) {
         let known = InstanceId::of_task(update.task.as_str()).filter(|(app, id, _)| {
             let instance = self.fleets.get(app).and_then(|fleet| fleet.get(id));
             let task = instance.and_then(|i| i.task.as_ref());
             task.is_some_and(|task| task.is_called(&update.task))
         });
         let Some((app, id, _)) = known else {
-            self.kill_stranger(update);
+            // It was forgotten while it was unreachable, or replaced.
+            self.scheduler.discard_orphan(update, None);
             self.tell_stranger(update);
             return;
         };
+        self.scheduler.acknowledge(update);
         self.tell_status(&app, &id, update);
         let said = update;
         let Some(update) = &self.as_a_whole(now, &app, &id, said) else {
@@ -253,22 +124,6 @@ impl Core {
         }
     }
 
-    /// A task of ours that is not wanted: forgotten while unreachable, or replaced.
-    fn kill_stranger(&mut self, update: &Update) {
-        use TaskState as S;
-        let runs = matches!(
-            update.state,
-            S::TaskStaging | S::TaskStarting | S::TaskRunning
-        );
-        if runs && self.link == Link::Up {
-            self.call(Call::Kill {
-                task: update.task.clone(),
-                agent: update.agent.clone(),
-                grace: None,
-            });
-        }
-    }
-
     fn on_alive(&mut self, now: Timestamp, app: &AppId, id: &InstanceId, state: TaskState) {
         let Some(instance) = self.instance_mut(app, id) else {
             return;
@@ -279,8 +134,7 @@ impl Core {
         };
         let was = (task.state, task.heard, task.unreachable_since);
         task.heard = true;
-        task.unconfirmed = false;
-        task.ask_at = None;
+        task.give_up_at = None;
         task.unreachable_since = None;
         task.inactive = false;
         // A late STAGING after RUNNING comes from reconciliation and tells nothing new.
@@ -352,8 +206,7 @@ impl Core {
         if let Some(task) = &mut instance.task {
             task.state = TaskState::TaskUnreachable;
             task.heard = true;
-            task.unconfirmed = false;
-            task.ask_at = None;
+            task.give_up_at = None;
             task.kill_again_at = None;
             (task.traffic.is_withdrawn, task.traffic.is_signalled) = (false, false);
             task.unreachable_since.get_or_insert(now);
@@ -391,7 +244,7 @@ impl Core {
         } else {
             self.save_instance(app, id);
             self.dirty.insert(app.clone());
-            self.news = true;
+            self.scheduler.wake();
         }
         // One that stayed would keep its resources for ever.
         if let Some(executor) = crate::core::launch::executor_of(&spec, &task.id) {
@@ -450,26 +303,14 @@ impl Core {
     pub(in crate::core) fn on_tick(&mut self, now: Timestamp) {
         let due = |at: Option<Timestamp>| at.is_some_and(|at| at <= now);
         let up = self.link == Link::Up;
-        if up && due(self.reconcile_at) {
-            self.reconcile(now);
-        }
-        if let Some((at, pause)) = self.confirm
-            && up
-            && at <= now
-        {
-            self.confirm(now, pause);
-        }
         if due(self.revive_at) {
             self.revive_at = None;
-            self.news = true;
-        }
-        for agent in self.absences.on_tick(now) {
-            self.on_absence(&agent);
+            self.scheduler.wake();
         }
         let watched = self.watches.iter().filter(|(_, watch)| due(watch.wake_at));
         self.dirty.extend(watched.map(|(app, _)| app.clone()));
         let mut probes = Vec::new();
-        let (mut kills, mut silent, mut gone) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut kills, mut gone) = (Vec::new(), Vec::new());
         for (app, fleet) in &mut self.fleets {
             for instance in fleet.values_mut() {
                 let at = || (app.clone(), instance.id.clone());
@@ -488,13 +329,9 @@ impl Core {
                 if due(task.kill_again_at) {
                     kills.push(at());
                 }
-                if due(task.ask_at) && up {
-                    if now >= task.staged_at + self.settings.launch_timeout {
-                        task.ask_at = None;
-                        kills.push(at());
-                    } else {
-                        silent.push(at());
-                    }
+                if due(task.give_up_at) && up {
+                    task.give_up_at = None;
+                    kills.push(at());
                 }
                 if task.state != TaskState::TaskRunning {
                     continue;
@@ -506,17 +343,13 @@ impl Core {
         for (app, id) in kills {
             self.kill_task(now, &app, &id);
         }
-        if !silent.is_empty() {
-            self.ask_about(now, |instance| {
-                let of = instance.task.as_ref();
-                of.is_some_and(|task| !task.heard && due(task.ask_at))
-            });
-        }
         for (app, id) in gone {
             self.remove_instance(&app, &id);
         }
         // A launch delay that is over needs offers again, behind whatever filters were set.
-        self.news |= self.delays_ended(now);
+        if self.delays_ended(now) {
+            self.scheduler.wake();
+        }
     }
 
     /// Whether a launch delay ended since the last time this was asked.
@@ -531,14 +364,12 @@ impl Core {
     /// When [`crate::core::Input::Tick`] is due next.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let up = self.link == Link::Up;
-        let mut next = self.reconcile_at.filter(|_| up);
+        let mut next = self.scheduler.next_deadline();
         let mut at = |deadline: Option<Timestamp>| {
             next = [next, deadline].into_iter().flatten().min();
         };
-        at(self.confirm.map(|(at, _)| at).filter(|_| up));
         at(self.revive_at.filter(|_| up));
         at(self.clears_until.filter(|_| up));
-        at(self.absences.next_deadline());
         for watch in self.watches.values() {
             at(watch.wake_at);
         }
@@ -553,7 +384,7 @@ impl Core {
             };
             if up {
                 at(task.kill_again_at);
-                at(task.ask_at);
+                at(task.give_up_at);
             }
             if task.unreachable_since.is_some() {
                 at(instance.expunge_at());

@@ -73,10 +73,8 @@ pub struct Task {
     pub started_at: Option<Timestamp>,
     /// Anything was heard of it.
     pub heard: bool,
-    /// Nothing was heard of it since the last subscription.
-    pub unconfirmed: bool,
-    /// When the master is next asked about a launch that nothing is heard of.
-    pub ask_at: Option<Timestamp>,
+    /// When a launch that nothing is heard of is killed.
+    pub give_up_at: Option<Timestamp>,
     /// When the kill that is under way is repeated.
     pub kill_again_at: Option<Timestamp>,
     /// Since when its agent cannot be reached.

@@ -171,7 +171,7 @@ impl Core {
             // Should it have been made after all, it is destroyed.
             self.leave_home(&spec.id, id);
             self.save_instance(&spec.id, id);
-            self.news = true;
+            self.scheduler.wake();
         }
     }
 
@@ -208,15 +208,18 @@ impl Core {
             .filter_map(|(room, _)| Some((self.new_volumes(room, spec, id)?, room)))
             .peekable();
         let is_possible = could.peek().is_some();
-        let found = could.find(|(_, room)| room.len == 0 && room.operations.is_empty());
+        let found = could.find(|(_, room)| !room.offer.is_used());
         // The rest of an offer with launches is refused for `decline_for`, so ask for it again.
-        self.news |= is_possible;
+        if is_possible {
+            self.scheduler.wake();
+        }
         let Some((volumes, room)) = found else {
             return;
         };
-        room.operations
-            .extend(reserved_for(&volumes).map(Operation::Reserve));
-        room.operations.push(Operation::Create(volumes));
+        if let Some(disk) = reserved_for(&volumes) {
+            room.offer.operate(Operation::Reserve(disk));
+        }
+        room.offer.operate(Operation::Create(volumes));
         // What is left comes back with the volumes.
         room.left = Resources::EMPTY;
         let agent = room.offer.agent.clone();
@@ -269,21 +272,26 @@ impl Core {
             let mut here = rooms
                 .iter_mut()
                 .filter(|room| room.offer.agent == agent && room.offer.role == role)
-                .filter(|room| room.earmark.is_none() || !room.volumes.is_empty());
+                .filter(|room| room.earmark().is_none() || !room.volumes.is_empty());
             let Some(first) = here.next() else {
                 continue;
             };
             let holds = |room: &&mut Room| !room.volumes.filter(is_its).is_empty();
             let found = std::iter::once(first).chain(here).find(holds);
             match found {
-                Some(room) if room.len == 0 && room.operations.is_empty() => {
+                Some(room) if !room.offer.is_used() => {
                     let volumes = room.volumes.filter(is_its);
                     let unreserve = reserved_for(&volumes).map(Operation::Unreserve);
-                    room.operations.push(Operation::Destroy(volumes));
-                    room.operations.extend(unreserve);
+                    room.offer.operate(Operation::Destroy(volumes));
+                    if let Some(unreserve) = unreserve {
+                        room.offer.operate(unreserve);
+                    }
                 }
                 // With the next offer.
-                Some(_) => (self.littered, self.news) = (true, true),
+                Some(_) => {
+                    self.littered = true;
+                    self.scheduler.wake();
+                }
                 None if self.fleets.values().any(|fleet| fleet.contains_key(&id)) => {}
                 None => {
                     self.left.remove(&id);
@@ -296,7 +304,7 @@ impl Core {
     /// Nobody wants the data any more that this instance has there.
     pub(super) fn leave(&mut self, id: &InstanceId, home: Home) {
         if let Some(role) = &home.role {
-            self.roles.take_on(role.clone());
+            self.take_on_role(role.clone());
         }
         self.left.insert(id.clone(), (home.agent, home.role));
         self.littered = true;

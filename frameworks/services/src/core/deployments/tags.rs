@@ -55,7 +55,7 @@ impl Core {
             return;
         };
         state.asks_tag = None;
-        self.news = true;
+        self.scheduler.wake();
         if digest.is_none() {
             return;
         }

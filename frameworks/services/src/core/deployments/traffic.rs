@@ -6,16 +6,16 @@
 
 use std::time::Duration;
 
-use allotment_framework_sdk::Call;
 use allotment_framework_sdk::api::TaskState;
+use allotment_framework_sdk::scheduling::SchedulingCall;
 use allotment_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::core::Core;
 use crate::core::app::App;
 use crate::core::health::listening::PortWait;
 use crate::core::id::{AppId, InstanceId};
 use crate::core::instance::Task;
-use crate::core::{Core, Effect};
 
 /// What load balancers know of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -139,8 +139,7 @@ impl Core {
             state.has_ready = has_ready;
         }
         if !changes.is_empty() {
-            let (call, extras) = Call::readiness(changes);
-            self.out.then.push(Effect::CallWith(call, extras));
+            self.scheduler.send(SchedulingCall::Readiness(changes));
         }
         for id in revealed {
             self.save_instance(app, &id);

@@ -80,7 +80,13 @@ impl Core {
     /// Checks the constraints against the agents of the other instances' volumes.
     fn suitable_agent(&self, app: &App, moved: &InstanceId, agent: &str) -> Option<AgentId> {
         let agent = AgentId::parse(agent).ok()?;
-        let place_of = |agent| self.plan.agents.get(agent).map(|it| Place::of(it));
+        let place_of = |agent| {
+            self.scheduler
+                .plan()
+                .agents
+                .get(agent)
+                .map(|it| Place::of(it))
+        };
         let others = self
             .homes()
             .filter(|(of, id, _)| of.id == app.id && *id != moved);
@@ -106,7 +112,7 @@ impl Core {
             self.save_instance(app, id);
             self.app_demands.remove(app);
             self.dirty.insert(app.clone());
-            self.news = true;
+            self.scheduler.wake();
         }
     }
 

@@ -24,7 +24,7 @@ pub(in crate::core) fn executor_of(app: &App, task: &TaskId) -> Option<ExecutorI
     format!("marathon-{task}").parse().ok()
 }
 
-impl Room {
+impl Room<'_> {
     /// Launches an instance here, with its persistent `volumes`. Its names are in `domain`.
     pub(in crate::core) fn launch(
         &mut self,
@@ -41,7 +41,7 @@ impl Room {
         let host_users = authorize::host_users(app, accounts);
         let finish = |room: &mut Self, task: &mut Task, at: usize| {
             if let Some(Some(account)) = host_users.get(at) {
-                room.extras.task(&task.id).host_user = Some(account.clone());
+                room.offer.extras().task(&task.id).host_user = Some(account.clone());
             }
             let name = "MARATHON_APP_ENFORCE_GROUP_ROLE".to_owned();
             task.env.entry(name).or_insert_with(|| enforced.to_owned());
@@ -49,15 +49,16 @@ impl Room {
             task.labels.remove(allotment_proto::usage::OWNER_LABEL);
             task_labels::write(app, launched, at, domain, &mut task.labels);
             task.resources = room.take(app, &task.resources);
-            room.len += place::len(task);
+            room.offer.grow_call(place::secrets_len(task));
         };
-        if let Some((mut executor, mut tasks)) = pod::group(instance, &mut self.extras) {
+        if let Some((mut executor, mut tasks)) = pod::group(instance, self.offer.extras()) {
             for (at, task) in tasks.iter_mut().enumerate() {
                 policy(instance, at == 0).write(&mut task.labels);
                 finish(self, task, at);
             }
             executor.resources = self.take(app, &executor.resources).plus(volumes);
-            self.groups.push(Operation::LaunchGroup { executor, tasks });
+            self.offer
+                .operate(Operation::LaunchGroup { executor, tasks });
             return;
         }
         let mut task = place::task(
@@ -69,7 +70,7 @@ impl Room {
         );
         let ports = ports::of(app, &launched.ports);
         add_extras(
-            &mut self.extras,
+            self.offer.extras(),
             &task.id,
             &app.resource_limits,
             app.check.as_ref(),
@@ -83,12 +84,18 @@ impl Room {
         finish(self, &mut task, 0);
         task.resources.add(volumes);
         if let Some(id) = executor {
-            let extras = self.extras.executor(&id);
+            let extras = self.offer.extras().executor(&id);
             extras.user.clone_from(&app.user);
             extras.host_user = host_users.into_iter().next().flatten();
             hand_over(app, &mut task, id, self.take(app, &executors));
         }
-        self.tasks.push(task);
+        // A plain launch would choose anew between what is reserved and what is not.
+        if (self.offer.resources.iter()).all(|(_, lot, _)| lot.is_plain() || lot.volume().is_some())
+        {
+            self.offer.launch(task.into());
+        } else {
+            self.offer.operate(Operation::Launch(vec![task]));
+        }
     }
 
     /// Takes plain amounts out of what is left: reserved ones first, as far as the app accepts them.

@@ -5,9 +5,8 @@
 //! - `launch`, [`ports`], [`container_info`]: a task with its ports, container and image.
 //! - `task_labels`: its names and published ports, for the master.
 //! - `disks`: PATH and MOUNT disks for new persistent volumes.
-//! - [`absence`]: agents with a maintenance window.
+//! - `workload`: the connection to the SDK's scheduler, with maintenance and drains.
 
-pub mod absence;
 pub mod container_info;
 pub(super) mod disks;
 pub mod funnel;
@@ -19,3 +18,4 @@ pub(super) mod roles;
 pub mod spread;
 pub(super) mod task_labels;
 pub(super) mod waiting;
+pub(super) mod workload;

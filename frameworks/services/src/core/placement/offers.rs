@@ -1,12 +1,13 @@
-//! Offers: which instance goes where, what is declined.
+//! Which instance goes to which offer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
-use allotment_framework_sdk::api::{Call, Offer, Operation, TaskState};
+use allotment_framework_sdk::api::TaskState;
+use allotment_framework_sdk::scheduling::{OfferSet, Ranking};
 use allotment_types::{AgentId, Name, OfferId, Resources, Role, Timestamp};
 
+use crate::core::Core;
 use crate::core::app::App;
 use crate::core::authorize::Accounts;
 use crate::core::constraint::{Peers, Place};
@@ -17,14 +18,11 @@ use crate::core::place::{self, Reason, Room};
 use crate::core::pod::Part;
 use crate::core::record::LAUNCH_STORED_MAX;
 use crate::core::spread::Spread;
-use crate::core::{Core, Effect};
 
 /// The most launches of one turn, so that one turn stays short; more offers follow.
 const LAUNCHES_MAX: usize = 2000;
 /// What the tasks of one turn may carry in all, in bytes: they are copied on their way out.
 const TURN_LEN_MAX: usize = 32 * 1024 * 1024;
-/// What one ACCEPT may carry: with its last task it stays well below the largest message.
-const ACCEPT_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// What the latest offer of an agent told.
 #[derive(Debug)]
@@ -32,31 +30,27 @@ pub(in crate::core) struct Known {
     pub(in crate::core) place: Place,
     /// What we did not take.
     pub(in crate::core) left: Resources,
+    is_leaving: bool,
     pub(in crate::core) at: Timestamp,
     pub(in crate::core) offer: OfferId,
 }
 
 /// How many instances of one app each agent has.
-type PerAgent = BTreeMap<AgentId, u32>;
+type PerAgent = BTreeMap<AgentId, usize>;
 
 impl Core {
-    pub(in crate::core) fn on_offers(&mut self, now: Timestamp, offers: Vec<Offer>) {
-        let mut rooms: Vec<Room> = Vec::with_capacity(offers.len());
-        for offer in offers {
-            self.on_plan(now, &offer.agent, offer.unavailability);
+    pub(in crate::core) fn on_offers(&mut self, now: Timestamp, offers: &mut OfferSet) {
+        let mut rooms: Vec<Room> = offers.iter_mut().map(Room::new).collect();
+        for room in &rooms {
             // Until the end of this turn `agents` has only those that are not at hand.
-            self.agents.remove(&offer.agent);
-            let earmark = self
-                .plan
-                .earmark(&offer.id)
-                .map(|key| crate::core::waiting::app_of(key).to_owned());
-            rooms.push(Room {
-                earmark,
-                ..Room::new(offer)
-            });
+            self.agents.remove(&room.offer.agent);
+            // The demand was stated before the agent's lead time began.
+            if room.offer.is_leaving() && room.earmark().is_some() {
+                self.app_demands.clear();
+            }
         }
         // Round robin over apps, so that a large app does not keep a small one waiting.
-        let mut turns: VecDeque<(AppId, Vec<InstanceId>)> = self.waiting(now);
+        let mut turns: VecDeque<(AppId, Vec<InstanceId>)> = self.launchable(now);
         let (mut launches, mut len) = (0, 0);
         let mut starved = Vec::new();
         let mut counts: BTreeMap<AppId, PerAgent> = BTreeMap::new();
@@ -94,23 +88,23 @@ impl Core {
             || len >= TURN_LEN_MAX
             || (launches > 0 && starved.iter().any(constrained))
         {
-            self.news = true;
+            self.scheduler.wake();
         }
         self.clear_out(&mut rooms);
         for room in &rooms {
             let known = Known {
                 place: room.place.clone(),
                 left: room.left.clone(),
+                is_leaving: room.offer.is_leaving(),
                 at: now,
                 offer: room.offer.id.clone(),
             };
             self.agents.insert(room.offer.agent.clone(), known);
         }
-        self.answer_offers(rooms);
     }
 
     /// The instances that could be launched now, by app.
-    fn waiting(&self, now: Timestamp) -> VecDeque<(AppId, Vec<InstanceId>)> {
+    fn launchable(&self, now: Timestamp) -> VecDeque<(AppId, Vec<InstanceId>)> {
         self.apps
             .iter()
             .filter(|(_, state)| state.funnel.since.is_some() && state.asks_tag.is_none())
@@ -164,7 +158,9 @@ impl Core {
         }
         let Some(room) = chosen.and_then(|i| rooms.get_mut(i)) else {
             // A room that fits was passed over because its ACCEPT is full, or to spread the app.
-            self.news |= verdicts.contains(&Ok(()));
+            if verdicts.contains(&Ok(())) {
+                self.scheduler.wake();
+            }
             if waits_for_others {
                 let next = self.revivals.next(now);
                 self.revive_at = Some(self.revive_at.map_or(next, |at| at.min(next)));
@@ -172,7 +168,7 @@ impl Core {
             if let Some(state) = self.apps.get_mut(app) {
                 for (room, verdict) in rooms.iter().zip(verdicts) {
                     if let Err(reason) = verdict
-                        && (room.earmark.is_none() || room.is_for(&spec))
+                        && (room.earmark().is_none() || room.is_for(&spec))
                     {
                         state.funnel.on_offer(now, &room.offer.agent, Some(reason));
                     }
@@ -184,9 +180,9 @@ impl Core {
             state.funnel.on_offer(now, &room.offer.agent, None);
         }
         *per_agent.entry(room.offer.agent.clone()).or_insert(0) += 1;
-        let before = room.len;
+        let before = room.offer.call_len();
         self.launch(now, &spec, id, room);
-        Some(room.len - before)
+        Some(room.offer.call_len() - before)
     }
 
     /// The instances of an app that constrain where another may go. Those that are about to be
@@ -209,14 +205,14 @@ impl Core {
 
     /// What stands against one more instance in one room, whatever the others are.
     fn fits(&self, spec: &App, role: &Role, room: &Room, peers: &Peers<'_>) -> Result<(), Reason> {
-        if room.offer.role != *role || (room.earmark.is_some() && !room.is_for(spec)) {
+        if room.offer.role != *role || (room.earmark().is_some() && !room.is_for(spec)) {
             return Err(Reason::UnfulfilledRole);
         }
         if self.is_abroad(spec, &room.place) {
             return Err(Reason::UnfulfilledConstraint);
         }
         place::fits(spec, &room.left, &room.place, peers)?;
-        if self.absences.is_soon(&room.offer.agent) {
+        if room.offer.is_leaving() {
             return Err(Reason::AgentMaintenance);
         }
         Ok(())
@@ -270,7 +266,9 @@ impl Core {
             } else {
                 early && place::suits(spec, &known.place, peers)
             };
-            fits && !self.is_abroad(spec, &known.place) && !self.absences.is_soon(agent)
+            fits && !self.is_abroad(spec, &known.place)
+                && !known.is_leaving
+                && self.scheduler.vacating(agent).is_none()
         });
         could.map(|(_, known)| &known.place)
     }
@@ -290,7 +288,7 @@ impl Core {
         );
         let traffic = self.new_traffic(spec, &ports);
         let domain = crate::core::names::domain(&self.settings.name);
-        let ask_at = now + self.settings.launch_timeout / 10;
+        let give_up_at = Some(now + self.settings.launch_timeout);
         let Some(instance) = self.instance_mut(&spec.id, id) else {
             return;
         };
@@ -319,8 +317,7 @@ impl Core {
             staged_at: now,
             started_at: None,
             heard: false,
-            unconfirmed: false,
-            ask_at: Some(ask_at),
+            give_up_at,
             kill_again_at: None,
             unreachable_since: None,
             inactive: false,
@@ -330,69 +327,12 @@ impl Core {
         });
         room.launch(instance, &volumes, enforces_role, accounts, &domain);
         self.counters.launched += 1;
-        self.demands.on_launch(&room.offer.role);
         self.save_instance(&spec.id, id);
         self.dirty.insert(spec.id.clone());
     }
 
-    fn answer_offers(&mut self, rooms: Vec<Room>) {
-        let refuse_for = Some(self.settings.decline_for);
-        let mut declined: Vec<OfferId> = Vec::new();
-        for room in rooms {
-            if !room.operations.is_empty() {
-                self.call(Call::Operate {
-                    agent: room.offer.agent,
-                    offers: vec![room.offer.id],
-                    operations: room.operations,
-                    refuse_for: Some(Duration::ZERO),
-                });
-                continue;
-            }
-            if room.len == 0 {
-                declined.push(room.offer.id);
-                continue;
-            }
-            // With `Accept` the session would choose anew between what is reserved and what is not.
-            let is_plain = room
-                .offer
-                .resources
-                .iter()
-                .all(|(_, lot, _)| lot.is_plain() || lot.volume().is_some());
-            let (agent, offers, tasks) = (room.offer.agent, vec![room.offer.id], room.tasks);
-            let call = if is_plain && room.groups.is_empty() {
-                Call::Accept {
-                    agent,
-                    offers,
-                    tasks,
-                    refuse_for,
-                }
-            } else {
-                let mut operations = room.groups;
-                operations.extend((!tasks.is_empty()).then_some(Operation::Launch(tasks)));
-                Call::Operate {
-                    agent,
-                    offers,
-                    operations,
-                    refuse_for,
-                }
-            };
-            self.out.then.push(if room.extras.is_empty() {
-                Effect::Call(call)
-            } else {
-                Effect::CallWith(call, room.extras)
-            });
-        }
-        if !declined.is_empty() {
-            self.call(Call::Decline {
-                offers: declined,
-                refuse_for,
-            });
-        }
-    }
-
     pub(in crate::core) fn forget_agent(&mut self, agent: &AgentId) {
         self.agents.remove(agent);
-        self.absences.forget(agent);
         self.save_absence(agent);
         for state in self.apps.values_mut() {
             state.funnel.forget(agent);
@@ -412,20 +352,18 @@ fn best(
     // Earmarked offers come first. More of them follow for the instances that these do not hold.
     let has_earmark = rooms
         .iter()
-        .map_while(|room| room.earmark.as_deref())
+        .map_while(|room| room.earmark())
         .any(|app| app == spec.id.as_str());
     for (i, room) in rooms
         .iter()
         .enumerate()
-        .filter(|(_, room)| room.len < ACCEPT_LEN_MAX)
+        .filter(|(_, room)| !room.offer.is_full())
     {
         let wastes_gpus = spec.gpus == 0 && !room.left.scalar(&Name::GPUS).is_zero();
-        let rank = (
-            !room.is_for(spec),
-            wastes_gpus,
-            per_agent.get(&room.offer.agent).copied().unwrap_or(0),
-        );
-        if has_earmark && rank.0 && rank.2 > 0 {
+        let n_peers = per_agent.get(&room.offer.agent).copied().unwrap_or(0);
+        let score = Ranking::Spread.score(room.offer, n_peers);
+        let rank = (!room.is_for(spec), wastes_gpus, score);
+        if has_earmark && rank.0 && n_peers > 0 {
             continue;
         }
         if best.is_none_or(|(lowest, _)| rank < lowest) && fits(i, room) {

@@ -3,13 +3,12 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use allotment_framework_sdk::Extras;
 use allotment_framework_sdk::api::health_check::{HttpCheckInfo, TcpCheckInfo, Type};
-use allotment_framework_sdk::api::{self, Command, Offer, Operation};
+use allotment_framework_sdk::api::{self, Command};
+use allotment_framework_sdk::scheduling::OpenOffer;
 use allotment_proto::pools::{EPHEMERAL, RELAY};
 use allotment_proto::single_user;
 use allotment_types::{Fixed, Name, Random, Ranges, Resources, TaskId};
-use prost::Message;
 
 use crate::core::app::{App, CheckProtocol, HealthCheck};
 use crate::core::check::Program;
@@ -70,47 +69,34 @@ impl Reason {
 
 /// An offer and what is left of it.
 #[derive(Debug)]
-pub struct Room {
+pub struct Room<'a> {
     /// The offer.
-    pub offer: Offer,
+    pub offer: &'a mut OpenOffer,
     /// What constraints see of its agent.
     pub place: Place,
-    /// The id of the only app that may use it.
-    pub earmark: Option<String>,
     /// Resources that no task of this turn took, volumes and dedicated disks aside.
     pub left: Resources,
     /// Persistent volumes that no task of this turn took.
     pub volumes: Resources,
-    /// What is done with it instead of launching.
-    pub operations: Vec<Operation>,
-    /// What is launched on it.
-    pub tasks: Vec<api::Task>,
-    /// Pods that are launched on it.
-    pub groups: Vec<Operation>,
-    /// What is said in addition of both.
-    pub extras: Extras,
-    /// How many bytes these tasks have, about.
-    pub len: usize,
 }
 
-impl Room {
+impl<'a> Room<'a> {
+    /// The id of the only app that may use the offer.
+    pub fn earmark(&self) -> Option<&str> {
+        self.offer.earmark().map(crate::core::waiting::app_of)
+    }
+
     /// Whether the offer is earmarked for this app.
     pub fn is_for(&self, app: &App) -> bool {
-        self.earmark.as_deref() == Some(app.id.as_str())
+        self.earmark() == Some(app.id.as_str())
     }
 
     /// The whole offer.
-    pub fn new(offer: Offer) -> Self {
+    pub fn new(offer: &'a mut OpenOffer) -> Self {
         Self {
-            place: Place::of(&offer),
-            earmark: None,
+            place: Place::of(offer),
             left: (offer.resources).filter(|_, lot| lot.disk().is_none()),
             volumes: (offer.resources).filter(|_, lot| lot.volume().is_some()),
-            operations: Vec::new(),
-            tasks: Vec::new(),
-            groups: Vec::new(),
-            extras: Extras::default(),
-            len: 0,
             offer,
         }
     }
@@ -280,38 +266,14 @@ pub fn task(app: &App, instance: &InstanceId, id: TaskId, host: &str, given: &[u
     }
 }
 
-/// About how many bytes a task has on its way to the agent: its texts, and as much as the rest of a
-/// small one.
-pub fn len(task: &api::Task) -> usize {
-    let pairs = |map: &BTreeMap<String, String>| -> usize {
-        map.iter()
-            .map(|(key, value)| key.len() + value.len() + 8)
-            .sum()
-    };
-    let uris: usize = task.uris.iter().map(|uri| uri.value.len() + 16).sum();
-    let discovery = task.discovery.as_ref().map_or(0, Message::encoded_len);
+/// How many bytes a task may grow by when its secrets are filled in.
+pub fn secrets_len(task: &api::Task) -> usize {
     let secrets = task.env.values().filter_map(|value| secret::awaited(value));
-    let secrets = secrets.count() * secret::LEN_MAX;
-    secrets
-        + pairs(&task.env)
-        + pairs(&task.labels)
-        + command_len(&task.command)
-        + uris
-        + discovery
-        + 512
-}
-
-fn command_len(command: &Command) -> usize {
-    let texts = |texts: &[String]| texts.iter().map(String::len).sum::<usize>();
-    match command {
-        Command::Shell(line) => line.len(),
-        Command::Exec { program, arguments } => program.len() + texts(arguments),
-        Command::OfImage { arguments } => texts(arguments),
-        Command::InContainer { command, container } => {
-            command_len(command) + container_info::len(container)
-        }
-        Command::InExecutor { data, .. } => data.len(),
-    }
+    let in_container = match &task.command {
+        Command::InContainer { container, .. } => container_info::len(container),
+        _ => 0,
+    };
+    secrets.count() * secret::LEN_MAX + in_container
 }
 
 /// A health check as the agent understands it; `None` when the instance lacks its port.

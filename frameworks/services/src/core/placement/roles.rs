@@ -3,9 +3,6 @@
 //! As in Marathon an app runs in the framework's role or in that of its top-level group, which may
 //! enforce it. The framework takes on such roles as they are needed.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use allotment_framework_sdk::{Call, Wants};
 use allotment_types::Role;
 
 use crate::core::Core;
@@ -14,54 +11,13 @@ use crate::core::app::App;
 use crate::core::constraint::Place;
 use crate::core::id::AppId;
 
-/// The roles of groups that the framework has beside its own.
-#[derive(Debug, Default)]
-pub(in crate::core) struct Roles {
-    taken: BTreeSet<Role>,
-    /// Those that the master does not let it have, and why.
-    refused: BTreeMap<Role, String>,
-    /// The master has not heard of the latest change.
-    is_news: bool,
-}
-
-impl Roles {
-    pub(in crate::core) fn take_on(&mut self, role: Role) {
-        self.refused.remove(&role);
-        self.is_news |= self.taken.insert(role);
-    }
-
-    /// A subscription begins with the framework's own role, and rights may have changed.
-    pub(in crate::core) fn on_subscribed(&mut self) {
-        self.taken
-            .extend(std::mem::take(&mut self.refused).into_keys());
-        self.is_news = !self.taken.is_empty();
-    }
-
-    /// Gives up the role that a refusal names, or all where it names none: the next subscription
-    /// would be refused as a whole.
-    pub(in crate::core) fn on_refused(&mut self, message: &str) {
-        let is_named = |role: &Role| {
-            let after = message.split("run:").skip(1);
-            let mut names = after.filter_map(|rest| rest.split([' ', ';', ',', ':']).next());
-            names.any(|name| name.trim_matches(['"', '`']) == role.as_str())
-        };
-        let names_one = self.taken.iter().chain(self.refused.keys()).any(is_named);
-        let refused: BTreeSet<Role>;
-        (refused, self.taken) = std::mem::take(&mut self.taken)
-            .into_iter()
-            .partition(|role| !names_one || is_named(role));
-        for role in refused {
-            self.refused.insert(role, message.to_owned());
-            self.is_news = true;
-        }
-    }
-
-    pub(in crate::core) fn refusal(&self, role: &Role) -> Option<&str> {
-        self.refused.get(role).map(String::as_str)
-    }
-}
-
 impl Core {
+    /// Subscribes to a role, or tries it again if the master has refused it.
+    pub(in crate::core) fn take_on_role(&mut self, role: Role) {
+        self.scheduler.add_role(&role);
+        self.roles.insert(role);
+    }
+
     /// The role that an app runs in.
     pub(in crate::core) fn role_of(&self, app: &App) -> Role {
         self.own_role(app)
@@ -73,28 +29,6 @@ impl Core {
         Role::parse(app.role.as_ref()?)
             .ok()
             .filter(|role| *role != self.settings.role)
-    }
-
-    pub(in crate::core) fn all_roles(&self) -> BTreeSet<Role> {
-        self.roles
-            .taken
-            .iter()
-            .chain([&self.settings.role])
-            .cloned()
-            .collect()
-    }
-
-    /// Tells the master of roles that were taken on or given up.
-    pub(in crate::core) fn say_roles(&mut self) {
-        if std::mem::take(&mut self.roles.is_news) {
-            let roles = self.all_roles().into_iter().collect();
-            self.call(Call::Update {
-                roles,
-                wants: Wants::default(),
-            });
-            self.demands.reset();
-            self.news = true;
-        }
     }
 
     /// Whether the top-level group around an app enforces its role.

@@ -2,30 +2,27 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use allotment_framework_sdk::demand::{
-    AgentGroup, ENTRIES_MAX, PRIORITY_SERVICE, RunTime, Shape, TaskPolicy, Waiting,
+    AgentGroup, PRIORITY_SERVICE, RunTime, Shape, TaskPolicy, Waiting,
 };
-use allotment_framework_sdk::plan::{Plan, WaitReason};
-use allotment_framework_sdk::{Offer, TaskState, Unavailability};
+use allotment_framework_sdk::plan::WaitReason;
+use allotment_framework_sdk::{Offer, TaskState};
 use allotment_proto::policy::PRIORITY;
 use allotment_proto::pools;
-use allotment_types::{AgentId, Name, Resources, Role, Timestamp};
+use allotment_types::{Name, Resources, Role, Timestamp};
 
 use crate::core::answer::Warning;
 use crate::core::app::App;
 use crate::core::constraint::{Constraint, Peers, Place};
 use crate::core::id::AppId;
 use crate::core::instance::{Goal, Instance};
-use crate::core::{AppState, Core, Effect, disks, place, ports, spread};
+use crate::core::{AppState, Core, disks, place, ports, spread};
 
 /// The most instances of one app with persistent volumes that are stated; each takes an entry.
 const RESIDENTS_MAX: usize = 16;
 /// The most replaced tasks that one entry names.
 const REPLACED_MAX: usize = 256;
-/// The master plans no service on an agent this close to its end either.
-const LIFETIME_LEAD: Duration = Duration::from_secs(180);
 
 /// The demand of one app, kept until the app or the agents change.
 #[derive(Debug)]
@@ -35,11 +32,6 @@ pub(in crate::core) struct AppDemand {
 }
 
 impl Core {
-    /// Whether some instance could be launched now.
-    pub(in crate::core) fn wants_offers(&self, now: Timestamp) -> bool {
-        self.apps_that_wait(now).next().is_some()
-    }
-
     /// The apps with an instance that could be launched now.
     fn apps_that_wait(&self, now: Timestamp) -> impl Iterator<Item = &AppState> {
         let waits = move |state: &&AppState| {
@@ -51,53 +43,28 @@ impl Core {
         self.apps.values().filter(waits)
     }
 
-    pub(in crate::core) fn on_cluster_plan(&mut self, plan: Plan) {
-        if !Arc::ptr_eq(&self.plan.agents, &plan.agents) {
-            self.app_demands.clear();
-        }
-        self.plan = plan;
-    }
-
-    /// How long before an absence its agent is left. An operator's lead time would waste much of a
-    /// short lifetime.
-    pub(in crate::core) fn leave_ahead(&self, agent: &AgentId, away: Unavailability) -> Duration {
-        let known = self.plan.agents.get(agent);
-        let expires =
-            pools::is_model(agent.as_str()) || known.is_some_and(|it| has(it, pools::ENDS_AT));
-        match away.duration {
-            None if expires => self.settings.leave_ahead.min(LIFETIME_LEAD),
-            Some(_) | None => self.settings.leave_ahead,
-        }
-    }
-
     /// The master's advice for a waiting app, if it has the decision of pools.
     pub(in crate::core) fn pool_advice(&self, app: &App) -> Option<&str> {
         let reason = self.wait_reason(app.id.as_str())?;
-        let mut agents = self.plan.agents.keys();
+        let mut agents = self.scheduler.plan().agents.keys();
         agents
             .any(|id| pools::is_model(id.as_str()))
             .then_some(&reason.advice)
     }
 
-    /// Tells the master which instances wait, when that changed.
-    pub(in crate::core) fn say_what_waits(&mut self, now: Timestamp) {
+    /// The waiting instances of all roles.
+    pub(in crate::core) fn demand(&mut self, now: Timestamp) -> BTreeMap<Role, Vec<Waiting>> {
         let mut apps: Vec<_> = self
             .apps_that_wait(now)
             .filter_map(|state| Some((state.funnel.since, self.current(&state.spec.id)?)))
             .collect();
         apps.sort_by_key(|(since, app)| (std::cmp::Reverse(priority(app)), *since));
-        let mut by_role: BTreeMap<Role, [Vec<Waiting>; 2]> = self
-            .all_roles()
-            .into_iter()
-            .map(|role| (role, Default::default()))
-            .collect();
+        let mut by_role: BTreeMap<Role, [Vec<Waiting>; 2]> = BTreeMap::new();
         for (_, app) in apps {
-            let Some(lists) = by_role
-                .get_mut(&self.role_of(&app))
-                .filter(|lists| lists[0].len() < ENTRIES_MAX)
-            else {
+            let lists = by_role.entry(self.role_of(&app)).or_default();
+            if lists[0].len() >= self.scheduler.entries_needed() {
                 continue;
-            };
+            }
             if !self.app_demands.contains_key(&app.id) {
                 let demand = AppDemand {
                     is_too_large: self.size_warning(&app).is_some(),
@@ -108,21 +75,12 @@ impl Core {
             let demand = &self.app_demands[&app.id];
             lists[usize::from(demand.is_too_large)].extend_from_slice(&demand.entries);
         }
-        (self.demands.watch_agents, self.demands.protect_unlabelled) = (true, true);
-        let keep_offers = self.demands.keep_offers;
-        for (role, [mut entries, too_large]) in by_role {
+        let demand = by_role.into_iter().map(|(role, [mut entries, too_large])| {
             entries.sort_by_key(|entry| entry.replaces.is_empty());
             entries.extend(too_large);
-            entries.truncate(ENTRIES_MAX);
-            // An app that asks for nothing cannot be stated, and takes any offer.
-            let n_entries = entries.len();
-            entries.retain(|entry| entry.tasks.iter().all(|shape| !shape.resources.is_empty()));
-            self.demands.keep_offers = keep_offers || entries.len() < n_entries;
-            let stated = self.demands.state(&role, entries);
-            self.out
-                .then
-                .extend(stated.map(|(call, extras)| Effect::CallWith(call, extras)));
-        }
+            (role, entries)
+        });
+        demand.collect()
     }
 
     fn entries(&self, app: &App) -> Vec<Waiting> {
@@ -200,12 +158,7 @@ impl Core {
 
     /// The agents that may take another instance, grouped by the first of the `coupled` constraints.
     fn eligible(&self, app: &App, coupled: &[&Constraint]) -> Option<Arc<Vec<AgentGroup>>> {
-        let is_leaving = |agent: &Offer| {
-            self.absences.is_soon(&agent.agent)
-                || agent.unavailability.is_some_and(|away| {
-                    away.start <= self.now + self.leave_ahead(&agent.agent, away)
-                })
-        };
+        let is_leaving = |agent: &Offer| self.scheduler.is_leaving(self.now, agent);
         let is_unsuited = |agent: &Offer| {
             agent.is_single_user()
                 || has(agent, pools::EPHEMERAL) && (app.is_resident() || has(agent, pools::RELAY))
@@ -213,7 +166,8 @@ impl Core {
         if app.constraints.is_empty()
             && self.region.is_none()
             && !self
-                .plan
+                .scheduler
+                .plan()
                 .agents
                 .values()
                 .any(|agent| is_leaving(agent) || is_unsuited(agent))
@@ -231,7 +185,13 @@ impl Core {
             ..Peers::default()
         };
         let mut groups: BTreeMap<String, AgentGroup> = BTreeMap::new();
-        for agent in self.plan.agents.values().filter(|agent| !is_leaving(agent)) {
+        for agent in self
+            .scheduler
+            .plan()
+            .agents
+            .values()
+            .filter(|agent| !is_leaving(agent))
+        {
             let place = Place::of(agent);
             let mut levels = counts.iter().map(|(c, counts)| {
                 let value = place.get(&c.field).unwrap_or_default();
@@ -281,7 +241,7 @@ impl Core {
             };
             Some(minimum + u32::try_from(self.fleet(id).filter(is_unready).count()).ok()?)
         });
-        self.demands.set_budget(id.as_str(), minimum);
+        self.scheduler.set_budget(id.as_str(), minimum);
     }
 
     /// A warning when no agent could run an instance even if it were empty.
@@ -294,7 +254,7 @@ impl Core {
             volume_disk(app)
         };
         let needs = app.scalars().plus(&disk);
-        let fits = self.plan.agents.values().any(|agent| {
+        let fits = self.scheduler.plan().agents.values().any(|agent| {
             let open = agent
                 .resources
                 .filter(|_, lot| lot.is_open_to(&role) && lot.disk().is_none());
@@ -306,12 +266,13 @@ impl Core {
         let needs = dedicated.fold(needs.to_string(), |needs, (_, volume)| {
             format!("{needs}, an unused {}", disks::describe(volume))
         });
-        (!fits && !self.plan.agents.is_empty() && app.instances > 0).then(|| Warning { path: app.id.to_string(), message: format!("fits no agent, not even an empty one; each instance needs {needs}, its ports and its constraints; request less or add an agent") })
+        (!fits && !self.scheduler.plan().agents.is_empty() && app.instances > 0).then(|| Warning { path: app.id.to_string(), message: format!("fits no agent, not even an empty one; each instance needs {needs}, its ports and its constraints; request less or add an agent") })
     }
 
     /// Why the master cannot start the app's next instance.
     pub fn wait_reason(&self, id: &str) -> Option<&WaitReason> {
-        self.plan
+        self.scheduler
+            .plan()
             .reasons
             .iter()
             .find(|reason| app_of(&reason.key) == id)

@@ -62,6 +62,7 @@ fn a_group_enforces_its_role_on_what_is_new() {
 fn a_role_that_the_master_refuses_is_given_up_and_told() {
     let mut w = World::new().agent("a1", AGENT);
     w.post(r#"{"id":"/eng/a","cmd":"serve","role":"eng"}"#);
+    w.pass(std::time::Duration::from_secs(2));
     w.post(r#"{"id":"/ops/a","cmd":"serve","role":"ops"}"#);
     w.event(Event::Rejected {
         call: "UPDATE_FRAMEWORK".to_owned(),

@@ -24,7 +24,7 @@ impl Core {
         for room in (rooms.iter()).filter(|room| place::suits(app, &room.place, &lonely)) {
             // Only the plan describes an agent's dedicated disks.
             let planned = room.id.parse().ok();
-            let planned = planned.and_then(|id: AgentId| self.plan.agents.get(&id));
+            let planned = planned.and_then(|id: AgentId| self.scheduler.plan().agents.get(&id));
             let has = planned.map_or(&room.free, |agent| &agent.resources);
             match disks::choose(app, &role, has) {
                 Ok(_) => able.push(*room),

@@ -15,7 +15,7 @@ impl Core {
         let tasks = self
             .fleet(&app.id)
             .filter_map(|instance| instance.task.as_ref());
-        tasks.filter(|task| !task.is_dying() && self.absences.has_begun(self.now, &task.agent))
+        tasks.filter(|task| !task.is_dying() && self.is_draining(&task.agent))
     }
 
     pub(super) fn explain_drain(&self, app: &App) -> Option<String> {

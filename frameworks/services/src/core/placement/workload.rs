@@ -1,0 +1,134 @@
+//! The instances as a workload of the SDK's scheduler.
+//!
+//! What runs on an agent that is being vacated is replaced elsewhere first (`converge`). The
+//! master's request stays open until the last task is gone, so the operator reads "accepted" only
+//! when it is true.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_framework_sdk::scheduling::{
+    OfferScheduler, OfferSet, SchedulingCall, SchedulingEvent, SchedulingOptions, VacateReply,
+    VacateRequest, Waiting, Workload,
+};
+use allotment_types::{AgentId, Role, TaskId, Timestamp};
+use serde_json::json;
+
+use crate::core::instance::Task;
+use crate::core::{Core, Effect, Link, Settings};
+
+/// A drain starts now by the master's clock, which may be ahead of ours.
+const CLOCK_SKEW: Duration = Duration::from_secs(10);
+
+pub(in crate::core) fn scheduler(settings: &Settings) -> OfferScheduler {
+    let mut options = SchedulingOptions::new(settings.role.clone());
+    options.refuse_for = settings.decline_for;
+    options.leave_ahead = settings.leave_ahead;
+    options.launch_silence = settings.launch_timeout / 10;
+    options.reconcile_interval = settings.reconcile_interval;
+    options.protect_unlabelled = true;
+    OfferScheduler::new(options)
+}
+
+impl Workload for Core {
+    fn scheduler(&mut self) -> &mut OfferScheduler {
+        &mut self.scheduler
+    }
+
+    fn waiting(&mut self, _: &BTreeSet<Role>) -> BTreeMap<Role, Vec<Waiting>> {
+        self.demand(self.now)
+    }
+
+    fn place(&mut self, offers: &mut OfferSet) {
+        self.on_offers(self.now, offers);
+    }
+
+    fn tasks(&self) -> Vec<(TaskId, AgentId)> {
+        let live = self.launched_tasks().flat_map(Task::live);
+        (live.filter_map(|(task, agent)| Some((task, agent?)))).collect()
+    }
+
+    fn on_event(&mut self, event: SchedulingEvent) {
+        match event {
+            SchedulingEvent::Subscribed(framework) => self.on_subscribed(self.now, framework),
+            SchedulingEvent::Disconnected(reason) => {
+                self.link = Link::Away { reason };
+                self.tell("scheduler_disconnected_event", Vec::new(), json!({}));
+            }
+            SchedulingEvent::Update(update) => self.on_update(self.now, &update),
+            SchedulingEvent::PlanChanged { previous, .. }
+                if !Arc::ptr_eq(&previous.agents, &self.scheduler.plan().agents) =>
+            {
+                self.app_demands.clear();
+            }
+            SchedulingEvent::AgentLost(agent) => self.forget_agent(&agent),
+            SchedulingEvent::VacatingChanged(agent) => self.on_absence(&agent),
+            SchedulingEvent::Executor {
+                agent,
+                executor,
+                event,
+                ..
+            } => self.tell_executor(&agent, &executor, &event),
+            _ => {}
+        }
+    }
+
+    fn roles(&self) -> BTreeSet<Role> {
+        self.roles.clone()
+    }
+
+    fn needs_offers(&self, _: &Role) -> bool {
+        self.clears_until.is_some()
+    }
+
+    fn vacate(&mut self, _: &VacateRequest) -> VacateReply {
+        self.may_have_left = true;
+        VacateReply::Later
+    }
+}
+
+impl Core {
+    fn launched_tasks(&self) -> impl Iterator<Item = &Task> {
+        let instances = self.fleets.values().flat_map(BTreeMap::values);
+        instances.filter_map(|instance| instance.task.as_ref())
+    }
+
+    /// Whether the agent is being drained, or its maintenance window has begun.
+    pub(in crate::core) fn is_draining(&self, agent: &AgentId) -> bool {
+        let window = self.scheduler.vacating(agent);
+        window.is_some_and(|window| window.start <= self.now + CLOCK_SKEW)
+    }
+
+    /// Tells the master what waits now, and which agents are vacated.
+    pub(in crate::core) fn report_to_master(&mut self, now: Timestamp) {
+        self.scheduler.all_demand_changed();
+        if self.link == Link::Up && self.clears_out(now) {
+            (self.roles.iter()).for_each(|role| self.scheduler.demand_changed(role));
+        }
+        if self.scheduler.has_vacate_requests() && std::mem::take(&mut self.may_have_left) {
+            let held: BTreeSet<_> = self.launched_tasks().map(|it| it.agent.clone()).collect();
+            for agent in self.scheduler.confirm_vacated(|it| !held.contains(it)) {
+                self.app_demands.clear();
+                self.save_absence(&agent);
+            }
+        }
+        let calls = self.finish_turn(now);
+        self.emit(calls);
+        if !self.scheduler.wants_offers() {
+            self.revive_at = None;
+        }
+    }
+
+    pub(in crate::core) fn emit(&mut self, calls: Vec<SchedulingCall>) {
+        for call in calls {
+            if let SchedulingCall::Revive { was_suppressed, .. } = call {
+                self.revivals.on_revive(self.now, was_suppressed);
+            }
+            self.out.then.push(match call.into_parts() {
+                (call, extras) if extras.is_empty() => Effect::Call(call),
+                (call, extras) => Effect::CallWith(call, extras),
+            });
+        }
+    }
+}
