@@ -16,8 +16,9 @@ pub const GROUP_LEN_MAX: usize = MESSAGE_LEN_MAX - RUNTIME_LEN;
 /// The most bytes that a framework's records may add up to.
 pub const RECORDS_LEN_MAX: usize = NAMESPACE_LEN_MAX - RUNTIME_LEN;
 /// Requests may fill a namespace up to this size. The rest is kept for the work that was already
-/// accepted, and for deletions that write a record first.
-pub const REQUESTS_LEN_MAX: usize = NAMESPACE_LEN_MAX - 4 * 1024 * 1024;
+/// accepted, and for deletions that write a record first. It is above the 60 MiB at which services
+/// stops launching, so that an app can still be scaled down then.
+pub const REQUESTS_LEN_MAX: usize = NAMESPACE_LEN_MAX - 2 * 1024 * 1024;
 /// How much of an overlong key an error quotes.
 const QUOTED_CHARS: usize = 40;
 

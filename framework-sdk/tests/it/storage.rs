@@ -239,7 +239,7 @@ async fn a_full_namespace_rejects_growth_and_accepts_deletions() {
         assert_eq!(change(&process, largest).await.0, 200);
     }
     assert_eq!(
-        change(&process, values("d", 12, VALUE_LEN_MAX)).await.0,
+        change(&process, values("d", 14, VALUE_LEN_MAX)).await.0,
         200
     );
     let one_more = json!([["more", VALUE_LEN_MAX]]);
@@ -250,8 +250,8 @@ async fn a_full_namespace_rejects_growth_and_accepts_deletions() {
 
     // Another writer fills the namespace beyond what the leader knows.
     let fill = |n| StoreOp::put(format!("x{n}"), vec![0; VALUE_LEN_MAX]);
-    let mut ops = Vec::from_iter((0..4).map(fill));
-    ops.push(StoreOp::put("x4", vec![0; 30_000]));
+    let mut ops = Vec::from_iter((0..2).map(fill));
+    ops.push(StoreOp::put("x2", vec![0; 30_000]));
     site.store.commit(&ops).await.unwrap();
     assert_eq!(change(&process, json!([["small", 30_000]])).await.0, 507);
     assert_eq!(change(&process, json!([["x0", null]])).await.0, 200);

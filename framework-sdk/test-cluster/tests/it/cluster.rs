@@ -146,6 +146,16 @@ fn an_agent_keeps_its_id_but_not_its_tasks_over_a_reboot() {
 }
 
 #[test]
+fn an_agent_that_stops_in_good_order_reports_its_tasks_as_ended() {
+    let (mut cluster, load, host) = one_task();
+    cluster.stop_agent(&host);
+    cluster.run_for(secs(5));
+    let running = cluster.running_tasks_of(load);
+    assert!(matches!(running[..], [task] if task.hostname != host));
+    assert!(!states(&cluster, load).contains(&TaskState::TaskUnreachable));
+}
+
+#[test]
 fn tasks_survive_failovers_of_the_master_and_the_framework() {
     let (mut cluster, load, _) = one_task();
     let id = cluster.framework_id(load).cloned();

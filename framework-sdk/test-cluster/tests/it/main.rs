@@ -1,6 +1,7 @@
 //! The test cluster, as a framework's author uses it.
 
 mod cluster;
+mod inputs;
 mod storage;
 
 const fn secs(seconds: u64) -> std::time::Duration {

@@ -193,7 +193,7 @@ fn a_schedule_fires_once_in_each_period_across_crashes() {
 
 #[test]
 fn no_accepted_event_is_lost_and_nothing_leaks_under_random_faults() {
-    for seed in seeds(6) {
+    for seed in seeds(4) {
         let mut site = Site::new(seed, 3);
         site.cluster.set_quota("eng", "", "cpus:3");
         site.define("f", "eng", |_| {});

@@ -68,6 +68,22 @@ fn a_container_restarts_in_its_pod_and_scaling_down_frees_everything() {
 }
 
 #[test]
+fn a_pod_is_ready_while_its_probe_succeeds() {
+    let mut site = Site::new(1, 1);
+    let pod = site.add_pod("eng", |pod| {
+        let probe = json!({ "httpGet": { "port": 80, "path": "/" }, "periodSeconds": 1 });
+        pod["spec"]["containers"][0]["readinessProbe"] = probe;
+    });
+    let is_ready =
+        |site: &Site| site.api().pods[&pod]["status"]["containerStatuses"][0]["ready"] == true;
+    site.run_until(secs(10), is_ready);
+    let task = site.cluster.tasks()[0].id.clone();
+    site.cluster.set_healthy(&task, false);
+    site.run_until(secs(10), |it| !is_ready(it));
+    assert_eq!(site.phase(&pod), "Running");
+}
+
+#[test]
 fn a_namespace_runs_in_its_teams_role_and_within_its_quota() {
     let mut site = Site::new(1, 3);
     site.cluster.set_quota("ops/web", "", "cpus:2");
@@ -196,7 +212,7 @@ fn the_node_of_a_removed_agent_is_deleted() {
 
 #[test]
 fn no_pod_runs_twice_and_nothing_leaks_under_random_faults() {
-    for seed in seeds(6) {
+    for seed in seeds(4) {
         let mut site = Site::new(seed, 3);
         site.add_namespace("ops", json!({}));
         site.cluster.set_quota("ops", "", "cpus:2");

@@ -23,8 +23,8 @@ pub(super) struct Site {
     pub(super) kubernetes: FrameworkHandle<ApiServer>,
     /// The size of each namespace's one ReplicaSet.
     replicas: BTreeMap<String, usize>,
-    /// The scheduler's bind calls in flight.
-    binding: BTreeMap<String, RequestId>,
+    /// The scheduler's bind calls in flight, with their nodes.
+    binding: BTreeMap<String, (RequestId, String)>,
     n_pods: usize,
 }
 
@@ -77,7 +77,7 @@ impl Site {
     }
 
     /// Creates a pod of one core, and returns its name.
-    fn add_pod(&mut self, namespace: &str, adjust: impl FnOnce(&mut Value)) -> String {
+    pub(super) fn add_pod(&mut self, namespace: &str, adjust: impl FnOnce(&mut Value)) -> String {
         self.n_pods += 1;
         let name = format!("p{:03}", self.n_pods);
         let mut pod = json!({
@@ -135,7 +135,7 @@ impl Site {
     fn summary(&self) -> Vec<String> {
         let line = |(name, pod): (&String, &Value)| {
             let (node, phase) = (&pod["spec"]["nodeName"], &pod["status"]["phase"]);
-            let task = self.tasks().find(|it| uid_of(&it.id) == name).is_some();
+            let task = self.tasks().any(|it| uid_of(&it.id) == name);
             let deleted = is_deleted(pod);
             format!("{name} on {node}: {phase}, deleted: {deleted}, has a task: {task}")
         };
@@ -189,28 +189,42 @@ impl Site {
     /// Filters one pod at a time and binds in the background, as kube-scheduler does.
     fn play_scheduler(&mut self) {
         let (cluster, kubernetes) = (&mut self.cluster, self.kubernetes);
-        (self.binding).retain(|_, id| cluster.take_response(kubernetes, *id).is_none());
+        (self.binding).retain(|_, (id, _)| cluster.take_response(kubernetes, *id).is_none());
         for name in self.names(|pod| pod["spec"]["nodeName"].is_null()) {
             let is_waiting =
                 self.binding.contains_key(&name) || self.api().unschedulable.contains(&name);
             if is_waiting || !self.cluster.is_serving(kubernetes) {
                 continue;
             }
+            // Its own filter counts the bound pods, whether they run or not.
+            let mut nodes = self.ready_nodes();
+            nodes.retain(|node| self.n_placed(node) < 2);
+            if nodes.is_empty() {
+                continue;
+            }
             // A change during the call takes it out again.
             self.change(|api, _| api.unschedulable.push(name.clone()));
-            let filter = Request::Filter(name.clone(), self.ready_nodes());
+            let filter = Request::Filter(name.clone(), nodes);
             match self.cluster.request(kubernetes, filter) {
                 Ok(Response::Refused(message)) => self.refuse(&name, &message),
                 response => {
                     self.change(|api, _| api.unschedulable.retain(|it| *it != name));
                     if let Ok(Response::Nodes(nodes)) = response {
                         let bind = Request::Bind(name.clone(), nodes[0].clone());
-                        self.binding
-                            .insert(name, self.cluster.send(kubernetes, bind));
+                        let id = self.cluster.send(kubernetes, bind);
+                        self.binding.insert(name, (id, nodes[0].clone()));
                     }
                 }
             }
         }
+    }
+
+    fn n_placed(&self, node: &str) -> usize {
+        let is_placed = |(name, pod): &(&String, &Value)| {
+            let assumed = self.binding.get(*name).map(|(_, node)| node.as_str());
+            pod["spec"]["nodeName"].as_str().or(assumed) == Some(node) && !is_finished(pod)
+        };
+        self.api().pods.iter().filter(is_placed).count()
     }
 
     fn refuse(&mut self, name: &str, message: &str) {
