@@ -25,6 +25,8 @@ const POISON: &str = "poison";
 struct Notes {
     id: Option<FrameworkId>,
     lens: BTreeMap<String, usize>,
+    /// A record that was made outside of a step.
+    unsaved: Option<KeyValue>,
 }
 
 impl Framework for Notes {
@@ -40,7 +42,8 @@ impl Framework for Notes {
         let id = ID.read(&stored)?;
         let notes = stored.into_iter().filter(|(key, _)| key != "id");
         let lens = notes.map(|(key, value)| (key, value.len())).collect();
-        Ok(Self { id, lens })
+        let unsaved = None;
+        Ok(Self { id, lens, unsaved })
     }
 
     fn id(&self) -> Option<&FrameworkId> {
@@ -66,6 +69,7 @@ impl Framework for Notes {
                 }
                 step.then.push(Action::Respond(id, self.lens.clone()));
             }
+            Input::Tick => step.persist.extend(self.unsaved.take()),
             _ => {}
         }
         step
@@ -83,7 +87,18 @@ impl Api for Notes {
         let change = async |leader: Leader<Basic<Self>>, Json(changes)| {
             leader.handle.ask(changes).await.map(Json)
         };
-        routes.call("/notes", Access::Public, post(change))
+        let update = async |leader: Leader<Basic<Self>>, Json(len): Json<usize>| {
+            let record = ("updated".to_owned(), Some(vec![0; len]));
+            leader
+                .handle
+                .update(|notes| notes.unsaved = Some(record))
+                .await
+        };
+        routes.call("/notes", Access::Public, post(change)).call(
+            "/update",
+            Access::Public,
+            post(update),
+        )
     }
 }
 
@@ -202,6 +217,18 @@ async fn a_request_beyond_a_limit_fails_and_leaves_nothing() {
     assert_eq!(metric(&leader, "store_rejections").await, 8);
     assert_eq!(metric(&leader, "leading").await, 1);
     assert_eq!(http(&leader, "GET /health", "").await.0, 200);
+}
+
+#[tokio::test]
+async fn a_direct_update_beyond_a_limit_fails_too() {
+    let site = Site::new().await;
+    let process = site.start().await;
+    for (len, status) in [("1", 200), ("1100000", 413)] {
+        let response = until(&process, ("POST /update", len), |it| it != 503).await;
+        assert_eq!(response.0, status, "{response:?}");
+    }
+    let stored = site.store.list("updated").await.unwrap();
+    assert_eq!(stored[0].value.len(), 1);
 }
 
 #[tokio::test]
