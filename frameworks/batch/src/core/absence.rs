@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_framework_sdk::{Call, InverseOffer, Offer, Plan};
+use allotment_framework_sdk::{Offer, Plan};
 use allotment_proto::pools;
 use allotment_types::{AgentId, Timestamp};
 
@@ -18,9 +18,9 @@ pub(super) fn is_relayed(agent: &Offer) -> bool {
 
 impl Core {
     /// Updates the runs on relayed agents, whose URLs change with the leading master.
-    pub(super) fn follow_relays(&mut self, plan: &Plan) {
+    pub(super) fn follow_relays(&mut self, previous: &Plan, plan: &Plan) {
         let moved = plan.agents.iter().filter(|(id, agent)| {
-            let before = self.plan.agents.get(*id);
+            let before = previous.agents.get(*id);
             before.is_none_or(|before| before.agent_url != agent.agent_url) && is_relayed(agent)
         });
         let moved: BTreeMap<_, _> = moved.collect();
@@ -38,7 +38,8 @@ impl Core {
 
     /// Whether the cluster has a pool that can start agents.
     pub(crate) fn has_pools(&self) -> bool {
-        self.plan
+        self.scheduler
+            .plan()
             .agents
             .keys()
             .any(|id| pools::is_model(id.as_str()))
@@ -47,7 +48,7 @@ impl Core {
     /// How many agents become unavailable within the declared run time of such a job.
     pub(crate) fn n_leaving_during(&self, now: Timestamp, size: Size) -> usize {
         let end = now + Duration::from_secs(size.runtime_secs);
-        let agents = self.plan.agents.values();
+        let agents = self.scheduler.plan().agents.values();
         let real =
             agents.filter(|agent| size.runtime_secs > 0 && !pools::is_model(agent.agent.as_str()));
         real.filter(|agent| agent.unavailability.is_some_and(|away| away.start < end))
@@ -57,14 +58,14 @@ impl Core {
     /// The runs on an agent that have not been dealt with to their end.
     fn runs_on(&self, agent: &AgentId) -> Vec<JobKey> {
         let there = |key: &&JobKey| match self.jobs.get(key).map(|job| &job.state) {
-            Some(State::Running(running)) => running.runs().any(|(run, _)| run.agent == *agent),
+            Some(State::Running(running)) => running.runs().any(|run| run.agent == *agent),
             Some(State::Idle | State::Held { .. }) | None => false,
         };
         self.tasks.values().filter(there).copied().collect()
     }
 
     /// When the last run on an agent will be over; `None`: nobody says.
-    fn free_at(&self, agent: &AgentId) -> Option<Timestamp> {
+    pub(super) fn free_at(&self, agent: &AgentId) -> Option<Timestamp> {
         let mut at = Timestamp::ZERO;
         for key in self.runs_on(agent) {
             let job = self.jobs.get(&key)?;
@@ -80,29 +81,6 @@ impl Core {
         Some(at)
     }
 
-    /// Says whether jobs will have left agents in time. Nothing is stopped early: what still runs
-    /// when its agent goes is run again elsewhere.
-    pub(super) fn on_inverse_offers(&mut self, asked: Vec<InverseOffer>) {
-        let leaves = |asked: &InverseOffer| {
-            let free = self.free_at(&asked.agent);
-            free.is_some_and(|at| at <= asked.unavailability.start)
-        };
-        let (yes, no): (Vec<_>, Vec<_>) = asked.into_iter().partition(leaves);
-        let ids = |offers: Vec<InverseOffer>| offers.into_iter().map(|offer| offer.id).collect();
-        if !yes.is_empty() {
-            self.call(Call::AcceptInverse {
-                offers: ids(yes),
-                refuse_for: Some(ASK_AGAIN),
-            });
-        }
-        if !no.is_empty() {
-            self.call(Call::DeclineInverse {
-                offers: ids(no),
-                refuse_for: Some(ASK_AGAIN),
-            });
-        }
-    }
-
     /// The master has given an agent up. Of its live tasks it speaks itself; runs that had ended
     /// there and whose output is not here yet are run again.
     pub(super) fn on_agent_lost(&mut self, now: Timestamp, agent: &AgentId) {
@@ -116,6 +94,3 @@ impl Core {
         }
     }
 }
-
-/// How long an answer stands: jobs come and go by the minute.
-const ASK_AGAIN: Duration = Duration::from_secs(60);

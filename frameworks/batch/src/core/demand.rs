@@ -127,10 +127,10 @@ impl Core {
     }
 
     fn is_stuck(&self, size: Size) -> bool {
-        let mut stuck = self.plan.reasons.iter().filter(|reason| {
+        let mut stuck = self.scheduler.plan().reasons.iter().filter(|reason| {
             ["occupied", "too-large", "no-agent", "exceeds-quota"].contains(&reason.kind.as_str())
         });
-        stuck.any(|reason| self.asking.stated.get(&reason.key) == Some(&size))
+        stuck.any(|reason| self.stated.get(&reason.key) == Some(&size))
     }
 
     fn shape(&mut self, size: Size, copies: u32) -> Shape {
@@ -143,10 +143,16 @@ impl Core {
         let by_account = self
             .eligibility
             .has_single_user_agents
-            .get_or_insert_with(|| self.plan.agents.values().any(|it| it.is_single_user()));
+            .get_or_insert_with(|| {
+                self.scheduler
+                    .plan()
+                    .agents
+                    .values()
+                    .any(|it| it.is_single_user())
+            });
         let key = (size.autocluster, by_account.then_some(size.account));
         if key != (0, None) && !self.eligibility.agents.contains_key(&key) {
-            let matching = self.plan.agents.values().filter(|agent| {
+            let matching = self.scheduler.plan().agents.values().filter(|agent| {
                 self.accepts_user(size, agent)
                     && self
                         .look(self.now, agent)
@@ -224,9 +230,10 @@ impl Core {
 
     /// Whether such jobs may use an offer, by its role and its earmark.
     pub(super) fn may_use(&self, size: Size, offer: &Offer) -> bool {
-        self.plan
+        self.scheduler
+            .plan()
             .earmark(&offer.id)
-            .is_none_or(|key| self.asking.stated.get(key) == Some(&size))
+            .is_none_or(|key| self.stated.get(key) == Some(&size))
             && self.role_of(size) == offer.role
             && self.accepts_user(size, offer)
     }
@@ -244,7 +251,8 @@ impl Core {
 
     /// How many agents and pools serve only another user.
     pub(crate) fn n_refusing_user(&self, size: Size) -> usize {
-        self.plan
+        self.scheduler
+            .plan()
             .agents
             .values()
             .filter(|it| !self.accepts_user(size, it))
@@ -254,7 +262,11 @@ impl Core {
     /// Why the master cannot start an idle job.
     pub fn wait_reason(&self, key: JobKey) -> Option<WaitReason> {
         let job = self.jobs.get(&key).filter(|job| job.state == State::Idle)?;
-        let mut reason = self.plan.reason(&self.demand_key(job.size))?.clone();
+        let mut reason = self
+            .scheduler
+            .plan()
+            .reason(&self.demand_key(job.size))?
+            .clone();
         let (.., first) = self.idle.before(job.size, None).next()?;
         if first != key && ["reserved", "preempting"].contains(&reason.kind.as_str()) {
             reason.cause = format!("job {first} is ahead of it, and {}", reason.cause);

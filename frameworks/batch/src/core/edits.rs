@@ -189,7 +189,7 @@ impl Core {
         self.set_edits(key, edits);
         if let Some(job) = self.jobs.get(&key).filter(|_| is_idle) {
             self.idle.insert(job.size, job.priority, submitted, key);
-            self.asking.woken = true;
+            self.scheduler.wake();
         }
         self.persist_job(key);
         true

@@ -11,6 +11,9 @@ use super::chirp::Chirp;
 use super::job::JobKey;
 use super::{Action, Answer, Core, Durable, Effect, Input, Record, Settings, Ticket};
 
+/// The name of the call that changes the subscription's roles.
+pub(super) const UPDATE_ROLES: &str = "UPDATE_FRAMEWORK";
+
 /// A change that a caller requests. Each is the [`Input`] of the same name, without its ticket.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Request {
@@ -67,7 +70,7 @@ fn of_event(event: Event) -> Option<Input> {
         Event::AgentLost(agent) => Some(Input::AgentLost(agent)),
         Event::InverseOffers(asked) => Some(Input::InverseOffers(asked)),
         // Other calls are reconciled: tasks that were never launched come back as lost.
-        Event::Rejected { call, .. } => (call == "UPDATE_FRAMEWORK").then_some(Input::RolesRefused),
+        Event::Rejected { call, .. } => (call == UPDATE_ROLES).then_some(Input::RolesRefused),
         // No job runs in a custom executor.
         Event::InverseRescinded(_) | Event::Executor { .. } | Event::Error(_) => None,
     }

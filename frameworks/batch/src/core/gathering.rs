@@ -8,7 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_framework_sdk::{Call, Offer};
+use allotment_framework_sdk::Offer;
+use allotment_framework_sdk::scheduling::{OfferSet, Workload as _};
 use allotment_types::{AgentId, Resources, Timestamp};
 
 use super::Core;
@@ -29,6 +30,7 @@ const REST: Duration = Duration::from_secs(20);
 pub(super) struct Gathering {
     /// For whom offers are held, and since when.
     job: Option<(JobKey, Timestamp)>,
+    /// Copies of the offers that are held.
     pub(super) offers: Vec<Offer>,
     /// When it is decided anew whether that is of use.
     review: Timestamp,
@@ -59,24 +61,28 @@ fn pooled(offers: &[Offer]) -> Vec<Offer> {
 }
 
 impl Core {
-    /// Starts the parallel jobs that fit, and holds what the next one needs; the offers that are left.
-    pub(super) fn gather(&mut self, now: Timestamp, mut offers: Vec<Offer>) -> Vec<Offer> {
-        offers.append(&mut self.gathering.offers);
+    /// Starts the parallel jobs that fit, and holds what the next one needs.
+    pub(super) fn gather(&mut self, now: Timestamp, open: &mut OfferSet) {
+        self.gathering.offers.clear();
         let before = self.gathering.job.take();
         let is_it = |key| before.is_some_and(|(job, _)| job == key);
         let heads = self.idle.heads().filter(|(size, _)| size.nodes > 0);
         let mut heads: Vec<_> = heads
             .filter_map(|(size, place)| Some((!is_it(place.2), self.turn(now, size)?, place, size)))
             .collect();
+        if heads.is_empty() {
+            return;
+        }
         heads.sort_unstable();
+        let mut offers: Vec<Offer> = open.iter().map(|offer| Offer::clone(offer)).collect();
         for (_, turn, place @ (_, _, key), size) in heads {
             // Once something is held for it, it keeps its turn.
-            let has_earmark = offers
-                .iter()
-                .any(|offer| self.plan.earmark(&offer.id).is_some() && self.may_use(size, offer));
+            let has_earmark = offers.iter().any(|offer| {
+                self.scheduler.plan().earmark(&offer.id).is_some() && self.may_use(size, offer)
+            });
             let is_for_another = |offer: &mut Offer| {
                 if !self.may_use(size, offer)
-                    || (has_earmark && self.plan.earmark(&offer.id).is_none())
+                    || (has_earmark && self.scheduler.plan().earmark(&offer.id).is_none())
                 {
                     return true;
                 }
@@ -85,11 +91,11 @@ impl Core {
             };
             let others: Vec<Offer> = offers.extract_if(.., is_for_another).collect();
             let (sizes, pools) = (self.node_sizes(key), pooled(&offers));
-            if let Some(places) = self.place(now, &sizes, &pools) {
-                self.launch_nodes(now, key, &pools, &places, &mut offers);
+            if let Some(places) = self.place_nodes(now, &sizes, &pools) {
+                self.launch_nodes(now, key, &pools, &places, (&mut offers, open));
                 // The next of its line may fit as well.
-                self.asking.woken = true;
-            } else if !self.plan.is_supported
+                self.scheduler.wake();
+            } else if !self.scheduler.plan().is_supported
                 && self.gathering.job.is_none()
                 && !self.gathering.resting.contains_key(&key)
             {
@@ -99,12 +105,16 @@ impl Core {
                 } else if !self.gathering.offers.is_empty() {
                     self.gathering.job = Some((key, now));
                     self.gathering.review = now + MOMENT;
-                    self.asking.woken = true;
+                    self.scheduler.wake();
                 }
             }
             offers.extend(others);
         }
-        offers
+        for held in &self.gathering.offers {
+            if let Some(offer) = open.find(&held.id) {
+                offer.hold_until(self.gathering.review);
+            }
+        }
     }
 
     /// Keeps the offers of agents on which a node could run.
@@ -129,7 +139,7 @@ impl Core {
         let mut used: BTreeMap<&AgentId, Resources> = BTreeMap::new();
         for (task, key) in &self.tasks {
             if let Some(job) = self.jobs.get(key)
-                && let Some((run, _)) = job.running().and_then(|running| running.of(task))
+                && let Some(run) = job.running().and_then(|running| running.of(task))
             {
                 used.entry(&run.agent)
                     .or_default()
@@ -149,7 +159,9 @@ impl Core {
     pub(super) fn review_gathering(&mut self, now: Timestamp) {
         let n_resting = self.gathering.resting.len();
         self.gathering.resting.retain(|_, until| *until > now);
-        self.asking.woken |= self.gathering.resting.len() < n_resting;
+        if self.gathering.resting.len() < n_resting {
+            self.scheduler.wake();
+        }
         let Some((key, since)) = self.gathering.job.filter(|_| self.gathering.review <= now) else {
             return;
         };
@@ -158,12 +170,16 @@ impl Core {
         if now.since(since) >= HELD_MAX {
             self.gathering.resting.insert(key, now + HELD_MAX);
         } else if self
-            .place(now, &sizes, &self.with_own_runs(&self.gathering.offers))
+            .place_nodes(now, &sizes, &self.with_own_runs(&self.gathering.offers))
             .is_none()
         {
             self.gathering.resting.insert(key, now + REST);
         }
-        self.on_offers(now, Vec::new());
+        if self.gathering.offers.is_empty() {
+            self.gather(now, &mut OfferSet::default());
+        } else {
+            self.place_offers(now);
+        }
     }
 
     /// For which job offers are held, and of how many agents.
@@ -195,7 +211,7 @@ impl Core {
 
     /// For each node its size and its pool. Nodes with the least choice choose first, and all spread over
     /// the machines that they like best.
-    fn place(
+    fn place_nodes(
         &self,
         now: Timestamp,
         sizes: &[(Size, u32)],
@@ -239,7 +255,7 @@ impl Core {
         key: JobKey,
         pools: &[Offer],
         places: &[(Size, usize)],
-        offers: &mut Vec<Offer>,
+        (offers, open): (&mut Vec<Offer>, &mut OfferSet),
     ) {
         if let (Some(job), Some(cluster)) = (self.jobs.get(&key), self.clusters.get(&key.cluster)) {
             self.idle
@@ -270,17 +286,13 @@ impl Core {
         }
         self.begin(now, key, runs);
         for (at, (_, tasks)) in used {
-            let agent = pools[at].agent.clone();
-            let offers = offers
-                .extract_if(.., |offer| offer.agent == agent)
-                .map(|offer| offer.id)
-                .collect();
-            self.call(Call::Accept {
-                agent,
-                offers,
-                tasks,
-                refuse_for: Some(Duration::ZERO),
-            });
+            let there = offers.extract_if(.., |offer| offer.agent == pools[at].agent);
+            if let Some(pool) = open.merge(&there.map(|offer| offer.id).collect::<Vec<_>>()) {
+                pool.refuse_for(Duration::ZERO);
+                for task in tasks {
+                    pool.launch(task.into());
+                }
+            }
         }
     }
 }

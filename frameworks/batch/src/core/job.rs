@@ -320,8 +320,6 @@ pub enum State {
 pub struct Running {
     /// The run.
     pub run: Run,
-    /// Something was heard of the task since the last subscription.
-    pub heard: bool,
     /// Since when the master says that it knows neither the task nor its agent.
     pub unknown_since: Option<Timestamp>,
     /// What it waits for on its agent, in the agent's words: its image is being pulled.
@@ -345,11 +343,10 @@ pub struct Running {
 }
 
 impl Running {
-    /// Of which nothing was heard, and which takes nothing yet.
+    /// A run that takes nothing yet.
     pub fn new(run: Run) -> Self {
         Self {
             run,
-            heard: false,
             unknown_since: None,
             waits_for: None,
             ending: None,
@@ -363,18 +360,18 @@ impl Running {
         }
     }
 
-    /// Its run and those of its nodes that are not done, each with whether it was heard of.
-    pub fn runs(&self) -> impl Iterator<Item = (&Run, bool)> {
+    /// Its run and those of its nodes that are not done.
+    pub fn runs(&self) -> impl Iterator<Item = &Run> {
         let nodes = self
             .nodes
             .iter()
             .filter(|node| node.state != NodeState::Done);
-        std::iter::once((&self.run, self.heard)).chain(nodes.map(|node| (&node.run, node.heard)))
+        std::iter::once(&self.run).chain(nodes.map(|node| &node.run))
     }
 
     /// One of them.
-    pub fn of(&self, task: &TaskId) -> Option<(&Run, bool)> {
-        self.runs().find(|(run, _)| run.task == *task)
+    pub fn of(&self, task: &TaskId) -> Option<&Run> {
+        self.runs().find(|run| run.task == *task)
     }
 }
 
@@ -383,8 +380,6 @@ impl Running {
 pub struct Node {
     /// Its run.
     pub run: Run,
-    /// Something was heard of the task since the last subscription.
-    pub heard: bool,
     /// How far it is.
     pub state: NodeState,
 }
@@ -394,7 +389,6 @@ impl Node {
     pub const fn new(run: Run) -> Self {
         Self {
             run,
-            heard: false,
             state: NodeState::Runs,
         }
     }

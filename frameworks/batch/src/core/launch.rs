@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use allotment_framework_sdk::{Command, Offer, Task, Uri};
+use allotment_framework_sdk::{Offer, Task, Uri};
 use allotment_proto::allot::{FileTransfer, JobContainer, JobSpec};
 use allotment_proto::output_files;
 use allotment_proto::usage::OWNER_LABEL;
 use allotment_types::{Name, Ranges, TaskId};
-use prost::Message as _;
 
 use super::ads::{self, Facts};
 use super::job::{file_transfer, text_attribute};
@@ -276,21 +275,4 @@ fn variables(cpus_milli: u64, image: Option<&JobContainer>) -> BTreeMap<String, 
         env.insert(name.to_owned(), value.to_owned());
     }
     env
-}
-
-/// About how many bytes a task takes in a message.
-pub(super) fn weight(task: &Task) -> usize {
-    let (command, container) = match &task.command {
-        Command::InContainer { command, container } => (&**command, container.encoded_len()),
-        command => (command, 0),
-    };
-    let arguments: usize = match command {
-        Command::Exec { arguments, .. } | Command::OfImage { arguments } => {
-            arguments.iter().map(|text| text.len() + 4).sum()
-        }
-        _ => 0,
-    };
-    let variables: usize = task.env.iter().map(|(n, v)| n.len() + v.len() + 8).sum();
-    let uris: usize = task.uris.iter().map(|uri| uri.value.len() + 64).sum();
-    512 + arguments + container + variables + uris
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
-use allotment_framework_sdk::{Call, LaunchStep, Update};
+use allotment_framework_sdk::{LaunchStep, Update};
 use allotment_proto::allot::{JobSpec, SandboxSummary};
 use allotment_types::{FrameworkId, TaskId, Timestamp};
 
@@ -17,19 +17,12 @@ use super::policies::{Verdict, may_stay};
 use super::record::{Record, StoredEnd};
 use super::{Core, Effect, Ended, TransferProblem, checkpoints, shell};
 
-/// A launch that nobody has heard of for this long is asked about: messages to an agent that is
-/// just being lost can vanish.
-pub(super) const UNHEARD_AFTER: Duration = Duration::from_secs(30);
-/// The first pause before runs are asked about again that the master was silent about: it is
-/// while it waits for their agents to come back after its own restart.
-const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A run that the master knows nothing of for this long, nor of its agent, is lost: longer than an
 /// agent takes to come back to a master that lost its registry.
 const UNKNOWN_MAX: Duration = Duration::from_secs(120);
 
 impl Core {
     pub(super) fn on_subscribed(&mut self, now: Timestamp, framework: FrameworkId) {
-        self.connected = true;
         if self.framework.as_ref() != Some(&framework) {
             // Tasks of an earlier id are not ours any more; the master has killed them.
             if self.framework.is_some() {
@@ -38,34 +31,16 @@ impl Core {
             self.framework = Some(framework.clone());
             self.out.persist.push(Record::Framework(Some(framework)));
         }
-        self.ask_anew();
-        self.subscribed_at = now;
-        self.reconcile_pause = ASK_AGAIN_AFTER;
-        self.reconcile_at = now + ASK_AGAIN_AFTER;
-        self.gathering.offers.clear();
-        let (mut running, mut evicted) = (Vec::new(), Vec::new());
-        for key in self.tasks.values().collect::<BTreeSet<_>>() {
-            if let Some(job) = self.jobs.get_mut(key).and_then(Job::running_mut) {
-                job.heard = false;
-                evicted.extend(job.eviction.map(|_| *key));
-                job.nodes.iter_mut().for_each(|node| node.heard = false);
-                running.extend(
-                    job.runs()
-                        .map(|(run, _)| (run.task.clone(), Some(run.agent.clone()))),
-                );
-            }
-        }
+        let is_evicted = |key: &JobKey| {
+            let running = self.jobs.get(key).and_then(Job::running);
+            running.is_some_and(|running| running.eviction.is_some())
+        };
+        let evicted: BTreeSet<JobKey> = self.tasks.values().copied().filter(is_evicted).collect();
         evicted.into_iter().for_each(|key| self.kill_run(key));
-        if !running.is_empty() {
-            self.call(Call::Reconcile(running));
-        }
-        // And whatever the master has of ours that we know nothing of.
-        self.call(Call::Reconcile(Vec::new()));
     }
 
     /// The master ended this framework for good: its runs are gone, and so is its id.
     pub(super) fn on_ended(&mut self, now: Timestamp, reason: &str) {
-        self.connected = false;
         self.lose_all(now, reason);
         self.framework = None;
         self.out.persist.push(Record::Framework(None));
@@ -82,21 +57,6 @@ impl Core {
         self.go_round(now);
         self.review_gathering(now);
         self.end_lingering(now);
-        if !self.connected || self.reconcile_at > now {
-            return;
-        }
-        self.reconcile_at = now + self.reconcile_pause;
-        self.reconcile_pause = (self.reconcile_pause * 2).min(UNHEARD_AFTER);
-        let unheard = self.tasks.iter().filter_map(|(task, key)| {
-            let (run, heard) = self.jobs.get(key)?.running()?.of(task)?;
-            let due =
-                run.launched <= self.subscribed_at || now.since(run.launched) >= UNHEARD_AFTER;
-            (!heard && due).then(|| (task.clone(), Some(run.agent.clone())))
-        });
-        let unheard: Vec<_> = unheard.collect();
-        if !unheard.is_empty() {
-            self.call(Call::Reconcile(unheard));
-        }
     }
 
     pub(super) fn on_update(
@@ -107,7 +67,7 @@ impl Core {
     ) {
         let acknowledgement = update.acknowledgement();
         let Some(key) = self.tasks.get(&update.task).copied() else {
-            return self.on_stray(update, acknowledgement);
+            return self.scheduler.discard_orphan(&update, None);
         };
         let Some(job) = self.jobs.get_mut(&key) else {
             return;
@@ -115,13 +75,17 @@ impl Core {
         let State::Running(running) = &mut job.state else {
             return;
         };
+        if let Some(run) =
+            (running.of(&update.task)).filter(|_| update.state == TaskState::TaskUnknown)
+        {
+            self.scheduler.ask_again(&run.task, &run.agent);
+        }
         if running.run.task != update.task {
             return self.on_node_update(now, key, &update, failed_step);
         }
         if update.state == TaskState::TaskUnknown {
             return self.on_unknown(now, key);
         }
-        running.heard = true;
         running.unknown_since = None;
         if running.ending.is_some() && is_out_of_reach(update.state) {
             return self.lose(
@@ -222,23 +186,6 @@ impl Core {
         // One that has ended waits for its output, not for its agent's task.
         if (running.ending.is_none() || running.transferred) && now.since(since) >= UNKNOWN_MAX {
             self.lose(now, key, "its task and its agent are unknown to the master");
-        }
-    }
-
-    /// An update of a run that is not (or no longer) any job's current one.
-    fn on_stray(&mut self, update: Update, acknowledgement: Option<Call>) {
-        self.out.then.extend(acknowledgement.map(Effect::Call));
-        let live = !update.is_terminal()
-            && !matches!(
-                update.state,
-                TaskState::TaskKilling | TaskState::TaskUnreachable | TaskState::TaskUnknown
-            );
-        if live {
-            self.call(Call::Kill {
-                task: update.task,
-                agent: update.agent,
-                grace: None,
-            });
         }
     }
 
@@ -560,7 +507,7 @@ impl Core {
         job.since = now;
         job.reason = reason;
         self.idle.insert(job.size, job.priority, submitted, key);
-        self.asking.woken = true;
+        self.scheduler.wake();
         self.persist_job(key);
     }
 

@@ -1,13 +1,12 @@
 //! Offers into launches.
 //!
-//! One offer is filled with as many jobs as fit, the first in order first; what they leave is
-//! declined with Mesos' default filter. A job that says how long it runs starts only where the
-//! agent stays that long.
+//! One offer is filled with as many jobs as fit, the first in order first. A job that says how long it
+//! runs starts only where the agent stays that long.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BinaryHeap};
 
+use allotment_framework_sdk::scheduling::{OfferSet, OpenOffer, Ranking};
 use allotment_framework_sdk::{Call, Offer, Task};
 use allotment_proto::allot::{AccountView, SetAccountRequest};
 use allotment_types::{Name, OfferId, Resources, TaskId, Timestamp};
@@ -29,12 +28,6 @@ use crate::submit::spec;
 
 /// HTCondor's HoldReasonCode for expressions without a value.
 pub(super) const UNFILLED: u32 = 5;
-/// The most tasks of one ACCEPT: a few hundred keep messages small, and the rest of the offer
-/// comes back at once when there is more to do.
-const LAUNCHES_MAX: usize = 512;
-/// The most bytes of one ACCEPT, as far as its tasks can be cut: jobs with long environments come
-/// in several.
-const LAUNCH_BYTES_MAX: usize = 1024 * 1024;
 
 /// What a run has on its agent.
 pub(super) struct Seat<'a> {
@@ -47,9 +40,9 @@ pub(super) struct Seat<'a> {
 }
 
 impl Core {
-    pub(super) fn on_offers(&mut self, now: Timestamp, offers: Vec<Offer>) {
+    pub(super) fn on_offers(&mut self, now: Timestamp, offers: &mut OfferSet) {
         let size = |offer: &Offer| (offer.resources.cpus(), offer.resources.mem());
-        for offer in &offers {
+        for offer in offers.iter().map(|offer| &**offer) {
             let known = self
                 .hosts
                 .entry(offer.agent.clone())
@@ -58,66 +51,48 @@ impl Core {
                 known.clone_from(offer);
             }
         }
-        // Small gaps are filled first, which leaves the large ones to wide jobs.
-        let mut offers = self.gather(now, offers);
-        offers.sort_by_key(|offer| (offer.resources.has_revocable_cpus(), offer.resources.cpus()));
-        let mut offers = self.in_order(now, offers);
-        offers.sort_by_key(|offer| self.plan.earmark(&offer.id).is_none());
-        let mut declined: Vec<OfferId> = Vec::new();
-        for offer in offers {
-            let (tasks, cut) = self.fill(now, &offer);
-            if tasks.is_empty() {
-                declined.push(offer.id);
-                continue;
-            }
-            self.asking.filtered = true;
-            self.call(Call::Accept {
-                agent: offer.agent,
-                offers: vec![offer.id],
-                tasks,
-                // What is left is wanted at once.
-                refuse_for: cut.then_some(Duration::ZERO),
-            });
-        }
-        if !declined.is_empty() {
-            self.asking.filtered = true;
-            self.call(Call::Decline {
-                offers: declined,
-                refuse_for: None,
-            });
+        self.gather(now, offers);
+        let liked = self.liked(now, offers);
+        let liked = |offer: &OpenOffer| liked.get(&offer.id).copied().unwrap_or(0.0);
+        let gap = |offer: &OpenOffer| {
+            let is_revocable = offer.resources.has_revocable_cpus();
+            (is_revocable, Ranking::Pack.score(offer, 0))
+        };
+        offers.rank_by(|a, b| {
+            liked(b)
+                .total_cmp(&liked(a))
+                .then_with(|| gap(a).cmp(&gap(b)))
+        });
+        for offer in offers
+            .iter_mut()
+            .filter(|it| !it.is_used() && !it.is_held())
+        {
+            self.fill(now, offer);
         }
     }
 
-    /// First those that the first job likes best.
-    fn in_order(&self, now: Timestamp, offers: Vec<Offer>) -> Vec<Offer> {
+    /// How much the first job likes each offer, if that makes a difference.
+    fn liked(&self, now: Timestamp, offers: &OfferSet) -> BTreeMap<OfferId, f64> {
         let first = self
             .idle
             .first_sizes(1)
             .first()
             .map(|waiting| waiting.size.autocluster);
         let Some(autocluster @ 1..) = first.filter(|_| offers.len() > 1) else {
-            return offers;
+            return BTreeMap::new();
         };
-        let liked = |offer: Offer| {
-            let liked = self
-                .look(now, &offer)
-                .liked(&self.autoclusters, autocluster);
-            (liked, offer)
-        };
-        let mut offers: Vec<(f64, Offer)> = offers.into_iter().map(liked).collect();
-        offers.sort_by(|(a, _), (b, _)| b.total_cmp(a));
-        offers.into_iter().map(|(_, offer)| offer).collect()
+        let liked =
+            |offer: &OpenOffer| self.look(now, offer).liked(&self.autoclusters, autocluster);
+        offers.iter().map(|it| (it.id.clone(), liked(it))).collect()
     }
 
-    /// The tasks to start on an offer, and whether more would have fitted than one call takes.
-    fn fill(&mut self, now: Timestamp, offer: &Offer) -> (Vec<Task>, bool) {
-        let (mut room, looked) = (Room::of(now, offer), self.look(now, offer));
-        let mut tasks = Vec::new();
-        let mut bytes = 0;
-        while tasks.len() < LAUNCHES_MAX && bytes < LAUNCH_BYTES_MAX {
+    fn fill(&mut self, now: Timestamp, open: &mut OpenOffer) {
+        let offer = open.offer();
+        let (mut room, looked) = (Room::of(now, &offer), self.look(now, &offer));
+        while !open.is_full() {
             let Some((_, (priority, submitted, key), size)) = self.next_for(now, &room, &looked)
             else {
-                return (tasks, false);
+                return;
             };
             self.idle.remove(size, priority.0, submitted, key);
             let is_revocable = room.take(size, &self.autoclusters);
@@ -137,13 +112,11 @@ impl Core {
                             .plus(&cpus);
                     }
                     self.begin(now, key, vec![run]);
-                    bytes += launch::weight(&task);
-                    tasks.push(task);
+                    open.launch(task.into());
                 }
                 Err(problem) => self.hold_ended(now, key, UNFILLED, 0, &problem),
             }
         }
-        (tasks, true)
     }
 
     /// The first job of one node that can start here. Requirements cost most, so they are asked last.
@@ -186,7 +159,12 @@ impl Core {
     }
 
     pub(super) fn look<'a>(&self, now: Timestamp, offer: &'a Offer) -> Looked<'a> {
-        let whole = self.plan.agents.get(&offer.agent).map(|agent| &**agent);
+        let whole = self
+            .scheduler
+            .plan()
+            .agents
+            .get(&offer.agent)
+            .map(|agent| &**agent);
         let largest = whole
             .or_else(|| self.hosts.get(&offer.agent))
             .unwrap_or(offer);
@@ -195,7 +173,7 @@ impl Core {
             offer,
             largest.resources.clone(),
             self.shares_files(offer),
-            self.plan.earmark(&offer.id).is_some(),
+            self.scheduler.plan().earmark(&offer.id).is_some(),
         )
     }
 
@@ -226,7 +204,7 @@ impl Core {
     pub(super) fn give_back(&mut self, running: &Running) {
         if !running.shares.is_empty() {
             self.limits.give_back(&running.shares);
-            self.asking.look_again();
+            self.look_again();
         }
         self.uses(running.counts_for, false);
     }
@@ -241,11 +219,11 @@ impl Core {
                 .push(Record::Account(name.to_string(), Box::new(stored)));
         }
         // The order of the accounts may have changed.
-        if self.asking.stated.len() > 1 {
-            self.asking.as_of = None;
+        if self.stated.len() > 1 {
+            self.scheduler.all_demand_changed();
         }
         if !begins && accounts.has_quotas() {
-            self.asking.look_again();
+            self.look_again();
         }
     }
 
@@ -255,7 +233,7 @@ impl Core {
                 self.out
                     .persist
                     .push(Record::Account(name.to_string(), Box::new(stored)));
-                self.asking.look_again();
+                self.look_again();
                 self.reply(
                     ticket,
                     Answer::Acted {
@@ -338,7 +316,6 @@ impl Core {
         }
         self.task_policy(job.size, job.priority, seat.node)
             .write(&mut task.labels);
-        self.asking.demands.on_launch(&offer.role);
         let run = Run {
             task: task.id.clone(),
             agent: offer.agent.clone(),
@@ -355,9 +332,6 @@ impl Core {
 
     /// Records that a job runs, with one run for each node.
     pub(super) fn begin(&mut self, now: Timestamp, key: JobKey, runs: Vec<Run>) {
-        if self.tasks.is_empty() {
-            self.reconcile_at = now + super::life::UNHEARD_AFTER;
-        }
         self.tasks
             .extend(runs.iter().map(|run| (run.task.clone(), key)));
         let mut runs = runs.into_iter();

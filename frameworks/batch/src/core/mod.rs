@@ -8,7 +8,7 @@
 //! - [`accounts`]: who comes first.
 //! - [`job_ad`]: a job in HTCondor's words; `policies`: what submitters let happen to theirs, `limits`:
 //!   what jobs share beside machines, `machine_macros`: what only the machine can fill in.
-//! - `asking`: which offers the master is asked for; `autoclusters`: which machines jobs want.
+//! - `workload`: the connection to the SDK's scheduler; `autoclusters`: which machines jobs want.
 //! - `submit`, `actions`, `matching`, `life`, `absence`: the handlers, one file per kind of input;
 //!   `launch` makes a task of a job, `container` its container and `ads` its notes, `meaning` reads
 //!   status updates.
@@ -32,7 +32,6 @@ mod absence;
 pub mod accounts;
 mod actions;
 mod ads;
-mod asking;
 mod autoclusters;
 pub mod checkpoints;
 pub mod chirp;
@@ -71,18 +70,19 @@ mod teams;
 mod unreachable;
 pub mod usage;
 pub mod view;
+mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use std::time::Duration;
 
-use allotment_framework_sdk::{Call, Extras, InverseOffer, LaunchStep, Offer, Plan, Update};
+use allotment_framework_sdk::scheduling::{OfferScheduler, Workload as _};
+use allotment_framework_sdk::{Call, Event, Extras, InverseOffer, LaunchStep, Offer, Plan, Update};
 use allotment_proto::allot::{
     JobSelection, JobSpec, SetAccountRequest, SubmitJobsRequest, SubmittedCluster,
 };
 use allotment_types::{AgentId, FrameworkId, OfferId, Random, Role, TaskId, Timestamp};
 
-use asking::Asking;
 use autoclusters::Autoclusters;
 use gathering::Gathering;
 use idle::Idle;
@@ -423,10 +423,10 @@ pub struct Counts {
 pub struct Core {
     settings: Settings,
     framework: Option<FrameworkId>,
-    connected: bool,
-    asking: Asking,
-    plan: Plan,
-    teams: teams::Teams,
+    scheduler: OfferScheduler,
+    /// The size of each demand entry, and the change of the idle jobs that it reflects.
+    stated: BTreeMap<String, job::Size>,
+    stated_as_of: u64,
     eligibility: demand::Eligibility,
     lifetimes: lifetimes::Lifetimes,
     next_cluster: u32,
@@ -448,11 +448,6 @@ pub struct Core {
     /// When this process took the queue over: addresses of input that were given out before are
     /// void.
     began: Timestamp,
-    /// Since when the present subscription stands.
-    subscribed_at: Timestamp,
-    /// When runs that nobody has heard of are asked about, and how long after that again.
-    reconcile_at: Timestamp,
-    reconcile_pause: Duration,
     /// The largest offer of each agent, for what it says of its machine.
     hosts: BTreeMap<AgentId, Offer>,
     gathering: Gathering,
@@ -474,12 +469,11 @@ impl Core {
             limits: Limits::new(settings.limits.clone()),
             rounds: Rounds::default(),
             now,
+            scheduler: workload::scheduler(settings.role.clone()),
             settings,
             framework: durable.framework.clone(),
-            connected: false,
-            asking: Asking::default(),
-            plan: Plan::default(),
-            teams: teams::Teams::default(),
+            stated: BTreeMap::new(),
+            stated_as_of: 0,
             eligibility: demand::Eligibility::default(),
             lifetimes: lifetimes::Lifetimes::default(),
             next_cluster: durable.next_cluster.max(1),
@@ -496,9 +490,6 @@ impl Core {
             idle: Idle::default(),
             autoclusters: Autoclusters::default(),
             began: now,
-            subscribed_at: now,
-            reconcile_at: now,
-            reconcile_pause: life::UNHEARD_AFTER,
             hosts: BTreeMap::new(),
             counts: Counts::default(),
             out: Effects::none(),
@@ -536,41 +527,45 @@ impl Core {
             }
             Input::Measured(samples) => samples.iter().for_each(|it| self.on_measured(now, it)),
             Input::SetAccount { ticket, request } => self.on_set_account(ticket, &request),
-            Input::Subscribed(framework) => self.on_subscribed(now, framework),
+            Input::Subscribed(framework) => self.receive(now, Event::Subscribed { framework }),
             Input::Dismiss { ticket, jobs } => self.on_dismiss(ticket, jobs),
             Input::Disconnected => {
-                self.connected = false;
-                self.gathering.offers.clear();
+                let reason = String::new();
+                self.receive(now, Event::Disconnected { reason });
             }
-            Input::FrameworkEnded(reason) => self.on_ended(now, &reason),
+            Input::FrameworkEnded(reason) => {
+                self.receive(now, Event::Error(reason.clone()));
+                self.on_ended(now, &reason);
+            }
             Input::Plan(plan) => {
-                self.on_plan(plan);
+                self.receive_plan(plan);
                 return Effects::none();
             }
-            Input::RolesRefused => self.on_roles_refused(),
-            Input::Offers(offers) => self.on_offers(now, offers),
-            // What was rescinded on its way is asked for again.
-            Input::Rescinded(id) => {
-                self.gathering.offers.retain(|offer| offer.id != id);
-                self.asking.woken = true;
+            Input::RolesRefused => {
+                let (call, message) = (framework::UPDATE_ROLES.to_owned(), String::new());
+                self.receive(now, Event::Rejected { call, message });
             }
-            Input::InverseOffers(asked) => self.on_inverse_offers(asked),
-            Input::AgentLost(agent) => self.on_agent_lost(now, &agent),
+            Input::Offers(offers) => {
+                self.receive(now, Event::Offers(offers));
+                self.place_offers(now);
+            }
+            Input::Rescinded(id) => self.receive(now, Event::Rescinded(id)),
+            Input::InverseOffers(asked) => self.receive(now, Event::InverseOffers(asked)),
+            Input::AgentLost(agent) => self.receive(now, Event::AgentLost(agent)),
             Input::FailedStep(task, step) => self.failed_step = Some((task, step)),
-            Input::Update(update) => self.receive_update(now, update),
+            Input::Update(update) => self.receive(now, Event::Update(update)),
             Input::Transferred { task, outcome } => self.on_transferred(now, &task, outcome),
         }
         self.materialize(now);
-        self.ask();
+        self.report_to_master(now);
         std::mem::take(&mut self.out)
     }
 
     /// When [`Input::Tick`] is due next.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        let asks = (self.connected && !self.tasks.is_empty()).then_some(self.reconcile_at);
         let lingers = self.lingering.values().min().copied();
         [
-            asks,
+            self.scheduler.next_deadline(),
             lingers,
             self.unreachable.values().map(|(at, _)| *at).min(),
             self.next_round(),
@@ -623,11 +618,11 @@ impl Core {
 
     /// Whether a master is connected.
     pub fn connected(&self) -> bool {
-        self.connected
+        self.scheduler.is_connected()
     }
 
     fn call(&mut self, call: Call) {
-        self.out.then.push(Effect::Call(call));
+        self.scheduler.send(call);
     }
 
     fn reply(&mut self, ticket: Ticket, answer: Answer) {

@@ -11,12 +11,13 @@ use allotment_types::{TaskId, Timestamp};
 
 use super::event_log::Event;
 use super::job::{Exit, Job, JobKey, Node, NodeState, Running};
-use super::life::{UNHEARD_AFTER, is_out_of_reach};
+use super::life::is_out_of_reach;
 use super::meaning::{Meaning, codes, meaning};
 use super::{Core, Effect};
 
 /// How long nodes have to end by themselves after node 0: those of one program end within moments.
 const LINGER: Duration = Duration::from_secs(3);
+const KILL_AGAIN: Duration = Duration::from_secs(30);
 
 fn kill(node: &Node) -> Effect {
     Effect::Call(Call::Kill {
@@ -58,7 +59,6 @@ impl Core {
             return;
         };
         let is_unknown = update.state == TaskState::TaskUnknown;
-        node.heard = !is_unknown;
         if let NodeState::Ending(_, due) = &mut node.state
             && !is_out_of_reach(update.state)
         {
@@ -181,7 +181,7 @@ impl Core {
     /// Ends the nodes that outlive node 0; again and again, since a call may get lost.
     pub(super) fn end_lingering(&mut self, now: Timestamp) {
         for (key, due) in self.lingering.iter_mut().filter(|(_, due)| **due <= now) {
-            *due = now + UNHEARD_AFTER;
+            *due = now + KILL_AGAIN;
             let nodes = self
                 .jobs
                 .get(key)

@@ -466,7 +466,7 @@ impl Core {
         match &mut job.state {
             State::Idle => {
                 self.idle.insert(job.size, job.priority, submitted, key);
-                self.asking.woken = true;
+                self.scheduler.wake();
             }
             State::Running(running) => {
                 running.shares = self.autoclusters.shares(job.size.autocluster);
@@ -475,7 +475,7 @@ impl Core {
                 let accounts = &mut self.autoclusters.accounts;
                 accounts.uses(job.size.account, job.size.all_cpus_milli(), true, self.now);
                 self.tasks
-                    .extend(running.runs().map(|(run, _)| (run.task.clone(), key)));
+                    .extend(running.runs().map(|run| (run.task.clone(), key)));
             }
             State::Held { .. } => {}
         }

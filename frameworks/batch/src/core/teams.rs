@@ -2,23 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use allotment_framework_sdk::{Call, Wants};
 use allotment_types::Role;
 
 use super::Core;
 use super::job::Size;
-
-/// The most roles that the master lets a framework have. Further teams wait for a place.
-const ROLES_MAX: usize = 1000;
-
-/// The roles of the current subscription.
-#[derive(Debug, Default)]
-pub(super) struct Teams {
-    pub(super) subscribed: BTreeSet<Role>,
-    /// The roles that the last update added, and those that the master did not permit.
-    added: BTreeSet<Role>,
-    refused: BTreeSet<Role>,
-}
 
 /// The deepest configured role that an account's group names: `physics.cms.USER` and
 /// `group_physics.cms.USER` name `physics/cms` and `physics`.
@@ -51,49 +38,15 @@ fn team_of(account: &str, configured: &BTreeSet<Role>) -> Option<Role> {
 impl Core {
     /// The team role of an account, if it has one.
     pub fn team_of(&self, account: &str) -> Option<Role> {
-        team_of(account, &self.plan.configured_roles)
-            .filter(|role| *role != self.settings.role && !self.teams.refused.contains(role))
+        team_of(account, &self.scheduler.plan().configured_roles).filter(|role| {
+            *role != self.settings.role && self.scheduler.role_refusal(role).is_none()
+        })
     }
 
     /// The role in which such jobs run.
     pub(super) fn role_of(&self, size: Size) -> Role {
         self.team_of(self.autoclusters.accounts.name(size.account))
             .unwrap_or_else(|| self.settings.role.clone())
-    }
-
-    /// Subscribes to the roles in which jobs wait.
-    pub(super) fn subscribe_roles<'a>(&mut self, needed: impl Iterator<Item = &'a Role>) {
-        let mut roles: BTreeSet<Role> = needed.take(ROLES_MAX - 1).cloned().collect();
-        roles.insert(self.settings.role.clone());
-        if roles.is_subset(&self.teams.subscribed) {
-            return;
-        }
-        self.teams.added = roles.difference(&self.teams.subscribed).cloned().collect();
-        self.call(Call::Update {
-            roles: roles.iter().cloned().collect(),
-            wants: Wants::default(),
-        });
-        self.teams.subscribed = roles;
-        self.asking.demands.reset();
-    }
-
-    /// The queue lacks the permission for a team's role; those jobs use the queue's own role.
-    pub(super) fn on_roles_refused(&mut self) {
-        self.teams.added.remove(&self.settings.role);
-        if !self.teams.added.is_empty() {
-            self.teams.refused.append(&mut self.teams.added);
-            self.teams.subscribed.clear();
-            self.asking.look_again();
-        }
-    }
-
-    /// A new subscription may have missed an update, and permissions may have changed.
-    pub(super) fn reset_teams(&mut self) {
-        let has_teams = self.teams.subscribed.len() > 1;
-        self.teams = Teams::default();
-        self.teams
-            .subscribed
-            .extend((!has_teams).then(|| self.settings.role.clone()));
     }
 }
 

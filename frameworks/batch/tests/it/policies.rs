@@ -103,6 +103,8 @@ fn periodic_policies_are_looked_at_every_quarter_minute() {
     queue.offer("cpus:1; mem:128");
     wait(&mut queue, 20);
     assert_eq!(queue.state(1, 0), "gone");
+    // One more reconciliation looks for what the job may have left.
+    wait(&mut queue, 60);
     assert_eq!(queue.core.next_deadline(), None);
 
     // Whoever holds a job himself releases it himself.

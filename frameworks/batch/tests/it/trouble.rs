@@ -312,8 +312,8 @@ fn jobs_with_long_environments_start_in_several_calls() {
             {
                 assert!(tasks.len() <= 11, "{} tasks of 100 KiB", tasks.len());
                 launched += tasks.len();
-                let rest = (launched < 300).then_some(Duration::ZERO);
-                assert_eq!(refuse_for, rest, "the rest is wanted at once");
+                let rest = Duration::from_secs(if launched < 300 { 0 } else { 5 });
+                assert_eq!(refuse_for, Some(rest), "the rest is wanted at once");
             }
         }
         if launched == 300 {

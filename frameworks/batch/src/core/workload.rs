@@ -1,0 +1,116 @@
+//! The queue as a workload of the SDK's scheduler.
+//!
+//! Ordinary offers serve a queue best: jobs of every size fill them. It also says which jobs wait, so
+//! that a large one gets its agent although small tasks of others take every core that comes free.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_framework_sdk::Plan;
+use allotment_framework_sdk::scheduling::{
+    OfferScheduler, OfferSet, SchedulingEvent, SchedulingOptions, VacateReply, VacateRequest,
+    Waiting, Workload,
+};
+use allotment_types::{AgentId, Role, TaskId, Timestamp};
+
+use super::demand::Eligibility;
+use super::{Core, Effect};
+
+/// Mesos' default. Matching an offer evaluates requirements, so it is repeated less often than in
+/// other frameworks.
+const REFUSE_FOR: Duration = Duration::from_secs(5);
+
+pub(super) fn scheduler(role: Role) -> OfferScheduler {
+    let mut options = SchedulingOptions::new(role);
+    options.refuse_for = REFUSE_FOR;
+    OfferScheduler::new(options)
+}
+
+impl Workload for Core {
+    fn scheduler(&mut self) -> &mut OfferScheduler {
+        &mut self.scheduler
+    }
+
+    fn waiting(&mut self, _: &BTreeSet<Role>) -> BTreeMap<Role, Vec<Waiting>> {
+        let (mut stated, mut waiting) = (BTreeMap::new(), BTreeMap::new());
+        for (role, heads) in self.heads_by_role() {
+            let (sizes, entries): (Vec<_>, Vec<_>) = self.entries(&heads).into_iter().unzip();
+            stated.extend(entries.iter().map(|it| it.key.clone()).zip(sizes));
+            waiting.insert(role, entries);
+        }
+        self.stated = stated;
+        waiting
+    }
+
+    fn place(&mut self, offers: &mut OfferSet) {
+        self.on_offers(self.now, offers);
+    }
+
+    fn tasks(&self) -> Vec<(TaskId, AgentId)> {
+        let tasks = self.tasks.iter().filter_map(|(task, key)| {
+            let run = self.jobs.get(key)?.running()?.of(task)?;
+            Some((task.clone(), run.agent.clone()))
+        });
+        tasks.collect()
+    }
+
+    fn on_event(&mut self, event: SchedulingEvent) {
+        match event {
+            SchedulingEvent::Subscribed(framework) => self.on_subscribed(self.now, framework),
+            SchedulingEvent::Update(update) => self.receive_update(self.now, update),
+            SchedulingEvent::PlanChanged { previous, .. } => self.on_plan(&previous),
+            SchedulingEvent::AgentLost(agent) => self.on_agent_lost(self.now, &agent),
+            SchedulingEvent::OfferLost(id) => self.gathering.offers.retain(|it| it.id != id),
+            // Its jobs use the queue's own role instead.
+            SchedulingEvent::RoleRefused(_) => self.look_again(),
+            _ => {}
+        }
+    }
+
+    /// Nothing is stopped early: what still runs when its agent goes is run again elsewhere.
+    fn vacate(&mut self, request: &VacateRequest) -> VacateReply {
+        match self.free_at(&request.agent) {
+            Some(at) if at <= request.window.start => VacateReply::Accept,
+            Some(_) | None => VacateReply::Decline,
+        }
+    }
+}
+
+impl Core {
+    /// Jobs that a limit held back may start now.
+    pub(super) fn look_again(&mut self) {
+        self.scheduler.all_demand_changed();
+        self.scheduler.wake();
+    }
+
+    /// Tells the master what has changed in this step.
+    pub(super) fn report_to_master(&mut self, now: Timestamp) {
+        let changes = self.idle.changes();
+        if std::mem::replace(&mut self.stated_as_of, changes) != changes {
+            self.scheduler.all_demand_changed();
+        }
+        for call in self.finish_turn(now) {
+            self.out.then.push(match call.into_parts() {
+                (call, extras) if extras.is_empty() => Effect::Call(call),
+                (call, extras) => Effect::CallWith(call, extras),
+            });
+        }
+    }
+
+    /// The input that follows a plan states what changed because of it.
+    fn on_plan(&mut self, previous: &Plan) {
+        let plan = self.scheduler.plan().clone();
+        if !Arc::ptr_eq(&previous.agents, &plan.agents) {
+            self.follow_relays(previous, &plan);
+            self.lifetimes.on_agents(self.now, &plan);
+            self.eligibility = Eligibility::default();
+        }
+        if !Arc::ptr_eq(&previous.reasons, &plan.reasons) {
+            self.scheduler.all_demand_changed();
+        }
+        if previous.configured_roles != plan.configured_roles {
+            self.look_again();
+        }
+    }
+}
