@@ -377,17 +377,20 @@ pub struct ClientReport {
     /// How many grants it received in this role.
     pub count: u64,
     /// Whether it takes offers.
-    pub standing: Standing,
+    pub standing: OfferEligibility,
     /// Bundles of its demand that were not granted yet; `None` without a demand.
     pub bundles_left: Option<u32>,
 }
 
-/// Whether a framework takes offers in a role.
+/// The former name of [`OfferEligibility`].
+pub use self::OfferEligibility as Standing;
+
+/// Whether a framework can get offers in a role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
-    /// It does.
+pub enum OfferEligibility {
+    /// It can.
     Takes,
-    /// It does, but comes last for what is no larger than what it declined.
+    /// It can, but comes last for offers that are no larger than one that it declined.
     Aside {
         /// Until when.
         until: Timestamp,
@@ -398,7 +401,7 @@ pub enum Standing {
     Suppressed,
     /// Everything it asked for was granted.
     DemandMet,
-    /// It is not subscribed and only holds something.
+    /// It is not subscribed to the role, but still holds resources in it.
     Left,
 }
 

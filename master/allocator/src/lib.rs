@@ -41,7 +41,9 @@ pub use config::{Placement, Settings};
 pub use constraint::Constraints;
 pub use drf::Drf;
 pub use engine::Engine;
-pub use explain::{AgentReport, ClientReport, RoleReport, Room, Standing, Unoffered};
+pub use explain::{
+    AgentReport, ClientReport, OfferEligibility, RoleReport, Room, Standing, Unoffered,
+};
 pub use modules::{Make, ModuleError, Modules};
 pub use planning::{PlanSettings, Restrictions};
 pub use random::RandomSorter;

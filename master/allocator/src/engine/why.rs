@@ -13,7 +13,7 @@ use super::policy::Policy;
 use super::roles::{Flow, ROOT};
 use super::slab::Slot;
 use super::sums::{Kind, Ratio, amount, fixed};
-use crate::{AgentReport, Amounts, ClientReport, RoleReport, Room, Standing, Unoffered};
+use crate::{AgentReport, Amounts, ClientReport, OfferEligibility, RoleReport, Room, Unoffered};
 
 /// How many frameworks a report on an agent names, and how many roles one on a role.
 const CLIENTS_NAMED: usize = 100;
@@ -429,14 +429,16 @@ impl Books {
             .as_ref()
             .and_then(|wants| wants.demand.as_ref());
         let standing = match &client.wants {
-            None => Standing::Left,
-            Some(_) if !framework.active => Standing::Inactive,
-            Some(wants) if wants.suppressed => Standing::Suppressed,
-            Some(_) if !self.takes_offers(client) => Standing::DemandMet,
+            None => OfferEligibility::Left,
+            Some(_) if !framework.active => OfferEligibility::Inactive,
+            Some(wants) if wants.suppressed => OfferEligibility::Suppressed,
+            Some(_) if !self.takes_offers(client) => OfferEligibility::DemandMet,
             Some(wants) => wants
                 .deprioritised_until()
                 .filter(|_| self.deprioritised.contains(slot))
-                .map_or(Standing::Takes, |until| Standing::Aside { until }),
+                .map_or(OfferEligibility::Takes, |until| OfferEligibility::Aside {
+                    until,
+                }),
         };
         ClientReport {
             framework: framework.id.clone(),

@@ -2,8 +2,8 @@
 
 use crate::support::{a, f, idle, in_roles, lines, role};
 use allotment_allocator::{
-    Allocator, Amounts, BestFit, Demand, Drf, FrameworkSpec, Quota, RandomSorter, Settings,
-    Standing,
+    Allocator, Amounts, BestFit, Demand, Drf, FrameworkSpec, OfferEligibility, Quota, RandomSorter,
+    Settings,
 };
 use allotment_types::{Fixed, Name, Timestamp};
 
@@ -136,12 +136,15 @@ fn a_role_tells_how_its_frameworks_stand() {
     drf.add_framework(&f("f2"), in_roles(&["web"]));
     drf.suppress(&f("f2"), &[role("web")].into());
     let report = drf.explain_role(&role("web")).expect("it is known");
-    let standing: Vec<Standing> = report
+    let standing: Vec<OfferEligibility> = report
         .clients
         .iter()
         .map(|client| client.standing)
         .collect();
-    assert_eq!(standing, [Standing::Takes, Standing::Suppressed]);
+    assert_eq!(
+        standing,
+        [OfferEligibility::Takes, OfferEligibility::Suppressed]
+    );
     assert!(drf.explain_role(&role("other")).is_none());
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use allotment_allocator::{Accumulation, ClientReport, Kept, Share, Standing, Unoffered};
+use allotment_allocator::{Accumulation, ClientReport, Kept, OfferEligibility, Share, Unoffered};
 use allotment_types::{AgentId, FrameworkId, Role};
 
 use super::super::Core;
@@ -111,19 +111,21 @@ impl Core {
     fn standing(&self, client: &ClientReport) -> Option<String> {
         let name = self.framework_name(&client.framework);
         match client.standing {
-            Standing::Aside { until } => Some(format!(
+            OfferEligibility::Aside { until } => Some(format!(
                 "{name} declined offers repeatedly, and comes last for offers of that size or \
                  smaller for another {}",
                 span(self.out.now, until)
             )),
-            Standing::DemandMet => Some(format!(
+            OfferEligibility::DemandMet => Some(format!(
                 "the demand of {name} has been met; it must send a new demand"
             )),
-            Standing::Takes => {
+            OfferEligibility::Takes => {
                 let left = client.bundles_left?;
                 Some(format!("{name} requests {left} more bundles"))
             }
-            Standing::Inactive | Standing::Suppressed | Standing::Left => None,
+            OfferEligibility::Inactive | OfferEligibility::Suppressed | OfferEligibility::Left => {
+                None
+            }
         }
     }
 
