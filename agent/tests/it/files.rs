@@ -97,6 +97,17 @@ async fn files_are_browsed_read_and_downloaded_as_with_mesos() {
         known.as_object().unwrap().contains_key(&virtual_path),
         "{known}"
     );
+    // Toil downloads from every key that has the ids of the agent, framework and executor.
+    let ids = [AGENT, FRAMEWORK, "/executors/t/"];
+    let keys = known.as_object().unwrap().keys();
+    let keys: Vec<_> = keys
+        .filter(|key| ids.iter().all(|id| key.contains(id)))
+        .collect();
+    assert!(keys.contains(&&sandbox), "{known}");
+    for key in keys {
+        let (_, body) = get(&url, &format!("/files/download?path={key}/stdout"), "");
+        assert_eq!(body, b"0123456789", "{key}");
+    }
     c.agent.stop().await;
 }
 

@@ -230,7 +230,8 @@ fn range(text: &str, size: u64) -> Option<Option<(u64, u64)>> {
     )
 }
 
-/// Every sandbox by its virtual path.
+/// Maps the virtual and the real path of every sandbox to the real one. Toil looks for a key that
+/// contains the agent's id, which only the real path has.
 async fn debug(
     State(operator): State<Arc<Operator>>,
 ) -> Result<Json<BTreeMap<String, String>>, Failure> {
@@ -247,7 +248,8 @@ async fn debug(
                         let path = path.display().to_string();
                         let below =
                             format!("/frameworks/{framework}/executors/{executor}/runs/{run}");
-                        known.insert(below, path);
+                        known.insert(below, path.clone());
+                        known.insert(path.clone(), path);
                     }
                 }
             }
