@@ -1,14 +1,16 @@
 //! The options of `docker run` that a task gives as `parameters`.
 //!
 //! Frameworks check them at submission and agents apply them, with this one parser. An option is
-//! applied, needs no action, or is rejected by name.
+//! applied, needs no action, is [`Ignored`] with a warning, or is rejected by name.
 
+mod ignored;
 mod mounts;
 mod publish;
 
 use std::net::IpAddr;
 
 use crate::capabilities::Capabilities;
+pub use ignored::Ignored;
 use mounts::tmpfs;
 pub use mounts::{Volume, VolumeSource, absolute, mount_point};
 pub use publish::Publish;
@@ -92,6 +94,8 @@ pub struct RunOptions {
     pub dns_options: Vec<String>,
     /// Volumes.
     pub volumes: Vec<Volume>,
+    /// The plugin that provides the named volumes.
+    pub volume_driver: Option<String>,
     /// The name, soft limit and hard limit of each `ulimit`.
     pub ulimits: Vec<(String, u64, u64)>,
     /// One bit for each capability, or [`UNLIMITED`].
@@ -117,7 +121,8 @@ pub struct RunOptions {
 }
 
 impl RunOptions {
-    /// Adds one option, whose `key` may start with dashes.
+    /// Adds one option, whose `key` may start with dashes. Check [`Ignored::of`] first, because
+    /// this rejects most of those options.
     ///
     /// # Errors
     /// Why the option or its value is rejected.
@@ -125,7 +130,7 @@ impl RunOptions {
         if value.contains('\0') {
             return Err("it contains a NUL byte; remove it".to_owned());
         }
-        let key = key.trim_start_matches('-').to_ascii_lowercase();
+        let key = name(key);
         // Spaces around a variable's value are part of it.
         let (whole, value) = (value.trim_start(), value.trim());
         let own = || value.to_owned();
@@ -161,6 +166,7 @@ impl RunOptions {
             "dns-search" => self.dns_search.push(own()),
             "dns-option" | "dns-opt" => self.dns_options.push(own()),
             "volume" | "v" => self.volumes.push(value.parse()?),
+            "volume-driver" => self.volume_driver = Some(own()),
             "mount" => self.read_mount(value)?,
             "device" => self.devices.push(device(value)?),
             "sysctl" => self.sysctls.push(sysctl(value)?),
@@ -232,13 +238,15 @@ impl RunOptions {
     }
 }
 
+/// An option's name without dashes, in lower case.
+fn name(key: &str) -> String {
+    key.trim_start_matches('-').to_ascii_lowercase()
+}
+
 /// What to do in place of an unsupported option.
 fn instead(key: &str) -> &'static str {
     match key {
         "" => "name a long option of docker run",
-        "cpus" | "memory" | "m" | "cpu-shares" | "memory-swap" => {
-            "limits come from the task's resources"
-        }
         "gpus" => "request GPUs as a resource",
         "publish-all" => "use port mappings",
         "link" => "make a pod of both containers, or publish the other's ports",
@@ -470,7 +478,7 @@ mod tests {
     #[test]
     fn a_rejection_names_the_cause() {
         for (key, value, why) in [
-            ("memory", "1g", "resources"),
+            ("gpus", "all", "as a resource"),
             ("volume", "../data:/data", "neither an absolute path"),
             ("volume", "/a:../b", "absolute"),
             ("device", "/dev/null:/dev/../etc/x", "below /dev"),

@@ -1,7 +1,7 @@
 //! `container.docker.parameters`: checked with the agents' own parser, so that what no agent would
 //! start is rejected at submission.
 
-use allotment_images::run_options::{RunOptions, VOLUMES_MAX};
+use allotment_images::run_options::{Ignored, RunOptions, VOLUMES_MAX};
 
 use crate::core::answer::Problems;
 use crate::core::container::{Container, Network, NetworkMode, Parameter, PortMapping};
@@ -10,93 +10,25 @@ use crate::core::names::{self, ALIAS_PARAMETERS};
 
 const AT: &str = "/container/docker/parameters";
 
-/// Options that an instance runs as well without, and why they are left out.
-const DROPPED: [(&[&str], &str); 9] = [
-    (
-        &[
-            "c",
-            "cpu-period",
-            "cpu-quota",
-            "cpu-shares",
-            "cpus",
-            "kernel-memory",
-            "m",
-            "memory",
-            "memory-reservation",
-            "memory-swap",
-            "memory-swappiness",
-            "oom-kill-disable",
-            "oom-score-adj",
-            "storage-opt",
-        ],
-        "set limits with the app's mem, cpus, disk and resourceLimits",
-    ),
-    (
-        &[
-            "blkio-weight",
-            "blkio-weight-device",
-            "cgroup-parent",
-            "cgroupns",
-            "cpuset-cpus",
-            "cpuset-mems",
-            "device-read-bps",
-            "device-read-iops",
-            "device-write-bps",
-            "device-write-iops",
-        ],
-        "the agent manages cgroups, cores and disk bandwidth",
-    ),
-    (
-        &["expose"],
-        "all ports are open at the instance's own address",
-    ),
-    (
-        &[
-            "health-cmd",
-            "health-interval",
-            "health-retries",
-            "health-start-period",
-            "health-timeout",
-            "no-healthcheck",
-        ],
-        "use the app's healthChecks",
-    ),
-    (
-        &[
-            "attach",
-            "cidfile",
-            "detach",
-            "disable-content-trust",
-            "i",
-            "l",
-            "label-file",
-            "sig-proxy",
-        ],
-        "it affects only Docker's own commands",
-    ),
-    (&["runtime"], "request GPUs with the app's gpus"),
-    (&["pull"], "use forcePullImage"),
-    (&["stop-timeout"], "use taskKillGracePeriodSeconds instead"),
-    (&["t", "tty"], "use the app's tty field"),
-];
-
-/// Why a parameter is left out; `None` if it is kept.
-fn dropped(key: &str, value: &str) -> Option<&'static str> {
-    match key {
-        "env" | "e" if !value.contains('=') => {
-            Some("the agent's environment variables are not inherited; use NAME=VALUE")
-        }
-        "security-opt" if value.starts_with("label") && !value.ends_with("disable") => {
-            Some("containers have no SELinux labels")
-        }
-        _ if ALIAS_PARAMETERS.contains(&key) && names::alias(value).is_none() => {
-            Some("its value is not a valid DNS name")
-        }
-        "userns" => Some("the host user decides whether there is a user namespace"),
-        _ => (DROPPED.iter())
-            .find(|(keys, _)| keys.contains(&key))
-            .map(|(_, why)| *why),
+/// Why a parameter is ignored, in the terms of an app.
+fn advice(ignored: Ignored) -> String {
+    match ignored {
+        Ignored::Limits => "set limits with the app's mem, cpus, disk and resourceLimits",
+        Ignored::HealthCheck => "use the app's healthChecks",
+        Ignored::Runtime => "request GPUs with the app's gpus",
+        Ignored::Pull => "use forcePullImage",
+        Ignored::StopTimeout => "use taskKillGracePeriodSeconds instead",
+        Ignored::Terminal => "use the app's tty field",
+        Ignored::Alias => "its value is not a valid DNS name",
+        Ignored::Cgroups
+        | Ignored::Expose
+        | Ignored::Client
+        | Ignored::InheritedVariable
+        | Ignored::SelinuxLabel
+        | Ignored::UserNamespace
+        | Ignored::LogDriver => return ignored.to_string(),
     }
+    .to_owned()
 }
 
 pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Parameter> {
@@ -116,18 +48,20 @@ pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Parameter> {
         let key = inner.text("key", p).unwrap_or_default();
         let key = key.trim_start_matches('-').to_owned();
         let value = inner.text("value", p).unwrap_or_default();
-        if let Some(why) = dropped(&key, &value) {
-            p.ignored(inner.at("key"), format!("{key} is ignored: {why}"));
-            continue;
-        }
-        if key == "log-driver" && !["json-file", "local"].contains(&value.as_str()) {
-            let said = "log-driver is ignored: output goes to stdout and stderr in the sandbox";
-            p.ignored(inner.at("key"), said);
+        let is_alias = ALIAS_PARAMETERS.contains(&key.as_str()) && names::alias(&value).is_some();
+        if let Some(ignored) = Ignored::of(&key, &value).filter(|_| !is_alias) {
+            p.ignored(
+                inner.at("key"),
+                format!("{key} is ignored: {}", advice(ignored)),
+            );
+            // Stored apps have their log driver, and must equal the same definition sent again.
+            if ignored != Ignored::LogDriver {
+                continue;
+            }
         }
         // The plugin decides which names are valid.
         let is_external = key == "volume-driver"
             || has_driver && matches!(key.as_str(), "volume" | "v") && !value.starts_with('/');
-        let is_alias = ALIAS_PARAMETERS.contains(&key.as_str());
         if !is_external
             && !is_alias
             && let Err(why) = RunOptions::default().read(&key, &value)
