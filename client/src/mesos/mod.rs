@@ -3,10 +3,12 @@
 //! - this file: errors, paths and query strings.
 //! - `codec`: JSON or protobuf, as the headers ask. `body`: requests and responses in bounded memory.
 //! - [`process`]: the version, flags, metrics and logging level of this process.
+//! - [`semantics`]: marks the launches of frameworks that expect Mesos' status updates.
 
 mod body;
 mod codec;
 pub mod process;
+pub mod semantics;
 
 use std::collections::BTreeMap;
 use std::str::FromStr;

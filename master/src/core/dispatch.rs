@@ -58,7 +58,10 @@ impl Core {
             // agents/host.rs
             Said::Host(report) => self.on_host_report(agent, report),
             // agents/revocable.rs
-            Said::RevocableEstimate(estimate) => self.on_revocable_estimate(agent, estimate),
+            Said::RevocableEstimate(estimate) => {
+                self.out.activity.agent_updates += 1;
+                self.on_revocable_estimate(agent, estimate);
+            }
             // agents/liveness.rs
             Said::Unregister(_) => self.on_unregister(conn, agent),
             Said::Register(_) => {

@@ -63,6 +63,7 @@ use registry::{Record, Registry};
 use store::Store;
 use tasks::task;
 use timers::{Timer, Timers};
+pub(crate) use views::activity::ActivityCounts;
 pub use views::metrics::{Counters, Metrics, NetworkMetrics};
 pub use views::rows;
 use views::tally::Tally;
@@ -303,6 +304,9 @@ impl Core {
         self.offers.begin_step();
         self.on_input(input);
         self.settle_network();
+        if self.can_offer() {
+            self.offers.end_step(self.out.now);
+        }
         self.out.take()
     }
 

@@ -10,6 +10,7 @@ use allotment_types::{AgentId, Effects, FrameworkId, TaskId, Timestamp};
 use super::io::{ConnId, Effect, Refusal, Reply, RequestId};
 use super::registry::{Record, StoreRecord};
 use super::state::Change;
+use super::views::activity::ActivityCounts;
 use super::views::metrics::Counters;
 
 /// How many events are kept for those who come later.
@@ -47,6 +48,7 @@ impl<'a> About<'a> {
 pub(super) struct Out {
     pub(super) now: Timestamp,
     pub(super) counters: Counters,
+    pub(super) activity: ActivityCounts,
     effects: Effects<Record, Effect>,
     events: VecDeque<Arc<allot::ClusterEvent>>,
     offer_events: VecDeque<Arc<allot::ClusterEvent>>,
@@ -58,6 +60,7 @@ impl Out {
         Self {
             now,
             counters: Counters::default(),
+            activity: ActivityCounts::default(),
             effects: Effects::none(),
             events: VecDeque::new(),
             offer_events: VecDeque::new(),

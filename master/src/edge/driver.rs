@@ -20,6 +20,7 @@ use super::outbox::{Outbox, Overflow};
 use super::pace::Pace;
 use super::replica::{Lease, News, ToReplica};
 use super::store::{StoreNews, Watcher, Watchers};
+use super::timings::{Statistics, Timings};
 use crate::config::FailureDetection;
 use crate::core::registry::Record;
 use crate::core::state::{Change, StateQuery};
@@ -58,6 +59,8 @@ pub(super) enum Event {
     /// A subscriber of Mesos' operator API asks for the first page of the state, and for all
     /// changes after it.
     Observe(StateQuery, Observer, oneshot::Sender<Answer>),
+    /// A request for the metrics that the loop keeps.
+    Statistics(oneshot::Sender<Statistics>),
     /// The end; answered when every stream was told.
     Stop(oneshot::Sender<()>),
 }
@@ -88,6 +91,7 @@ pub(super) struct Driver {
     lease: Lease,
     replica: mpsc::Sender<ToReplica>,
     pace: Pace,
+    timings: Timings,
     frameworks: BTreeMap<ConnId, Outbox<scheduler::Event>>,
     agents: BTreeMap<ConnId, Outbox<allot::MasterMessage>>,
     watchers: Vec<Outbox<Arc<allot::ClusterEvent>>>,
@@ -123,6 +127,7 @@ impl Driver {
             lease,
             replica,
             pace: Pace::default(),
+            timings: Timings::default(),
             frameworks: BTreeMap::new(),
             agents: BTreeMap::new(),
             watchers: Vec::new(),
@@ -207,6 +212,7 @@ impl Driver {
                 records,
                 bytes: _,
             } = next;
+            self.timings.on_proposed(self.clock.now(), sequence);
             let proposal = ToReplica::Propose {
                 epoch,
                 sequence,
@@ -248,7 +254,15 @@ impl Driver {
         if let (Some(leadership), Some(time)) = (&mut self.leadership, time)
             && leadership.core.next_deadline().is_some_and(|at| at <= time)
         {
+            let (rounds, start) = (leadership.core.activity().rounds, self.clock.now());
             effects.append(leadership.core.step(time, Input::Tick));
+            let activity = leadership.core.activity();
+            if activity.rounds > rounds {
+                // The core's time stands still during a turn.
+                let waited = activity.round_wait + start.since(now);
+                self.timings.round_wait.record(waited);
+                self.timings.round.record(self.clock.now().since(start));
+            }
         }
         (effects, stop)
     }
@@ -265,7 +279,10 @@ impl Driver {
                 // Ids of this leadership begin with it and are never given again.
                 config.info.id = uuid::Uuid::new_v4().to_string();
                 super::defaults::apply(&mut config, self.detection, &registry);
+                let start = self.clock.now();
                 let core = Core::new(config, time.0, *registry, (self.make)());
+                self.timings = Timings::default();
+                self.timings.recovery = self.clock.now().since(start);
                 self.pace = Pace::default();
                 self.leadership = Some(Leadership::new(core, term, epoch, time));
             }
@@ -275,6 +292,7 @@ impl Driver {
                     leadership.on_committed(epoch, sequence);
                     if epoch == leadership.epoch {
                         self.pace.on_committed(sequence);
+                        self.timings.on_committed(self.clock.now(), sequence);
                     }
                 }
             }
@@ -378,6 +396,16 @@ impl Driver {
                 Request::Observe(query),
                 Waiting::Observer(outbox, answer),
             ),
+            Event::Statistics(answer) => {
+                // The client may have gone away.
+                let _ = answer.send(Statistics {
+                    timings: self.timings.clone(),
+                    activity: leadership.core.activity().clone(),
+                    offered: leadership.core.offered_scalars(),
+                    proposals_queued: self.pace.n_uncommitted() as u64,
+                });
+                Effects::none()
+            }
             Event::Stop(_) => Effects::none(),
         }
     }
@@ -540,6 +568,10 @@ fn refuse(event: Event) {
         Event::Watch(_, outbox) => outbox.end(Err(not_leading(None))),
         Event::StoreWatch(_, outbox) => outbox.end(Err(not_leading(None))),
         // The end of the channel says that nothing is certain.
-        Event::Ask(_, _) | Event::Observe(..) | Event::Input(_) | Event::Stop(_) => {}
+        Event::Ask(_, _)
+        | Event::Observe(..)
+        | Event::Input(_)
+        | Event::Statistics(_)
+        | Event::Stop(_) => {}
     }
 }

@@ -21,6 +21,16 @@ const MISBEGUN_FOLDER: &str = "raft.misbegun";
 /// A secret that can be guessed is none.
 const SECRET_LEN_MIN: usize = 16;
 
+/// The bytes of the log and the snapshot in a data directory. Blocks.
+pub(super) fn registry_bytes(data_dir: &Path) -> u64 {
+    let files = std::fs::read_dir(data_dir.join(LOG_FOLDER))
+        .into_iter()
+        .flatten();
+    // Compaction may delete a file meanwhile.
+    let sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
+    sizes.sum()
+}
+
 /// Why a master's folder cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {

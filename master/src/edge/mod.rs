@@ -31,6 +31,7 @@ mod replica;
 mod role_metrics;
 mod schedulers;
 mod store;
+mod timings;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -345,7 +346,12 @@ async fn prepare(
     );
     let gate = from_fn_with_state(security.clone(), gate);
     let schedulers = Schedulers::new(access.clone(), &config.rate_limits);
-    let api = mesos::Api::new(schedulers.clone(), &config, (&host, bound));
+    let api = mesos::Api::new(
+        schedulers.clone(),
+        handle.inbox.clone(),
+        &config,
+        (&host, bound),
+    );
     let relay = relay::RelayService::server(service.clone(), relay::Ports::new(&config, &host));
     let routes = http::router(schedulers, masters, access, api);
     let gated = routes.route_service(relay::PATH, relay).layer(gate.clone());

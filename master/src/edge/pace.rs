@@ -30,6 +30,11 @@ impl Pace {
         }
     }
 
+    /// How many proposals are held or under way.
+    pub(super) fn n_uncommitted(&self) -> usize {
+        self.held.len() + self.under_way.len()
+    }
+
     /// What may be proposed now.
     pub(super) fn next(&mut self) -> Option<Proposal> {
         if self.under_way.len() >= UNDER_WAY_MAX {

@@ -34,19 +34,6 @@ pub(in super::super) struct Executor {
     pub(in super::super) grant: Grant,
 }
 
-/// The same description, whatever was filled in on the way.
-pub(in super::super) fn is_same(a: &mesos::ExecutorInfo, b: &mesos::ExecutorInfo) -> bool {
-    let bare = |info: &mesos::ExecutorInfo| {
-        let mut info = info.clone();
-        info.framework_id = None;
-        for resource in &mut info.resources {
-            resource.allocation_info = None;
-        }
-        info
-    };
-    bare(a) == bare(b)
-}
-
 /// Fills in what a framework may leave out.
 pub(in super::super) fn completed(
     framework: &FrameworkId,
@@ -221,6 +208,7 @@ impl Core {
         agent: &AgentId,
         ended: &allot::ExecutorEnded,
     ) {
+        self.out.activity.executor_exits += 1;
         let (Ok(framework), Ok(executor)) = (
             FrameworkId::try_from(&ended.framework_id),
             ExecutorId::try_from(&ended.executor_id),
@@ -263,9 +251,9 @@ impl Core {
             .ok()
             .and_then(|id| self.frameworks.get(&id))
             .and_then(Framework::conn);
-        if let Some(conn) = conn
-            && said.data.len() <= MESSAGE_DATA_MAX
-        {
+        let conn = conn.filter(|_| said.data.len() <= MESSAGE_DATA_MAX);
+        self.out.activity.from_executors.count(conn.is_some());
+        if let Some(conn) = conn {
             let mut event = event_of(event::Type::Message);
             event.message = Some(Box::new(event::Message {
                 agent_id: agent.into(),
@@ -282,6 +270,17 @@ impl Core {
         id: &FrameworkId,
         said: call::Message,
     ) -> Result<(), String> {
+        let forwarded = self.forward_to_executor(id, said);
+        self.out.activity.to_executors.count(forwarded == Ok(true));
+        forwarded.map(drop)
+    }
+
+    /// Returns `false` if the agent is disconnected, and the message is dropped.
+    fn forward_to_executor(
+        &mut self,
+        id: &FrameworkId,
+        said: call::Message,
+    ) -> Result<bool, String> {
         if said.data.len() > MESSAGE_DATA_MAX {
             return Err(format!(
                 "the message has {} bytes; the limit is {MESSAGE_DATA_MAX}",
@@ -299,7 +298,7 @@ impl Core {
             self.out
                 .send_agent(session, Message::ExecutorMessage(message));
         }
-        Ok(())
+        Ok(session.is_some())
     }
 
     /// SHUTDOWN of an executor by its framework.

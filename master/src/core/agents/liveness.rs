@@ -80,6 +80,7 @@ impl Core {
         let Some(agent) = self.agents.get_mut(id) else {
             return;
         };
+        self.out.activity.agent_timeouts_started += 1;
         let until = (heard + self.config.agent_timeout).max(self.out.now);
         agent.state = AgentState::Disconnected {
             since: self.out.now,
@@ -119,6 +120,8 @@ impl Core {
             | AgentState::Recovering { .. }
             | AgentState::Unreachable { .. } => return,
         }
+        let never_returned = matches!(agent.state, AgentState::Recovering { .. });
+        self.out.activity.agents_not_recovered += u64::from(never_returned);
         let since = self.out.now;
         agent.state = AgentState::Unreachable { since };
         let hostname = agent.hostname.clone();
@@ -223,6 +226,7 @@ impl Core {
     }
 
     pub(in super::super) fn on_unregister(&mut self, conn: ConnId, id: &AgentId) {
+        self.out.activity.agent_unregistrations += 1;
         self.agent_conns.remove(&conn);
         self.out
             .close_agent(conn, "the agent unregistered".to_owned());

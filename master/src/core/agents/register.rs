@@ -361,6 +361,8 @@ impl Core {
         match self.agents.get_mut(id) {
             Some(agent) => {
                 let changed = agent.info != info || *agent.url != *url || agent.version != version;
+                let was_disconnected = matches!(agent.state, AgentState::Disconnected { .. });
+                self.out.activity.agent_timeouts_canceled += u64::from(was_disconnected);
                 agent.info = info;
                 agent.hostname = hostname;
                 agent.url = url.into();

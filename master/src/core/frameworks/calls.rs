@@ -71,6 +71,13 @@ impl Core {
     }
 
     fn count_call(&mut self, call: &scheduler::Call) -> Type {
+        let subscriber = call.subscribe.as_ref().map(|it| &it.framework_info);
+        let has_id = |info: &mesos::FrameworkInfo| {
+            let mut ids = info.id.iter().chain(&call.framework_id);
+            ids.any(|id| !id.value.is_empty())
+        };
+        let returns = call.r#type() == Type::Subscribe && subscriber.is_some_and(has_id);
+        self.out.activity.resubscriptions += u64::from(returns);
         let counters = &mut self.out.counters;
         counters.calls += 1;
         if let Some(count) = counters.calls_by_type.get_mut(call.r#type() as usize) {

@@ -167,6 +167,7 @@ impl Core {
                     Reason::InvalidOffers,
                     format!("the task was not launched: {message}"),
                 );
+                self.out.activity.count_end(&status);
                 framework.tell(&mut self.out, status);
             }
             if let Some(operation_id) = operation.id {

@@ -67,6 +67,8 @@ pub(super) struct Offers {
     interval: Duration,
     /// There is news that a round should look at.
     wanted: bool,
+    /// Since when, from the end of the step that brought the news.
+    wanted_since: Option<Timestamp>,
     /// The last round is not over: it goes on as soon as the inputs that wait were taken.
     unfinished: bool,
     last_round: Option<Timestamp>,
@@ -83,6 +85,7 @@ impl Offers {
             coalesce: config.allocation_coalesce,
             interval: config.allocation_interval,
             wanted: false,
+            wanted_since: None,
             unfinished: false,
             last_round: None,
         }
@@ -135,6 +138,12 @@ impl Offers {
         self.first_fresh = self.next;
     }
 
+    pub(super) fn end_step(&mut self, now: Timestamp) {
+        if self.wanted {
+            self.wanted_since.get_or_insert(now);
+        }
+    }
+
     /// What the latest step offered.
     pub(super) fn fresh(&self) -> impl Iterator<Item = (u64, &Offer)> {
         let fresh = self.outstanding.range(self.first_fresh..);
@@ -167,10 +176,15 @@ impl Offers {
 }
 
 impl Core {
+    /// Rounds run only while there are agents and frameworks.
+    pub(super) fn can_offer(&self) -> bool {
+        let has_supply = !self.agent_conns.is_empty() || self.demand.has_had_pools();
+        has_supply && !self.framework_conns.is_empty()
+    }
+
     /// When the next allocation round is due.
     pub(super) fn next_round(&self) -> Option<Timestamp> {
-        let has_supply = !self.agent_conns.is_empty() || self.demand.has_had_pools();
-        if !has_supply || self.framework_conns.is_empty() {
+        if !self.can_offer() {
             return None;
         }
         let Some(last) = self.offers.last_round else {
@@ -197,6 +211,10 @@ impl Core {
     /// Runs a round and sends what it decided, one OFFERS event per framework.
     pub(super) fn allocate(&mut self) {
         let now = self.out.now;
+        let due = self.next_round().filter(|_| !self.offers.wanted);
+        let since = self.offers.wanted_since.take().or(due);
+        self.out.activity.round_wait = now.since(since.unwrap_or(now));
+        self.out.activity.rounds += 1;
         self.offers.wanted = false;
         self.offers.last_round = Some(now);
         self.out.counters.allocation_runs += 1;

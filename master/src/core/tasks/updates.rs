@@ -2,8 +2,8 @@
 
 use allotment_allocator::{Grant, Recovery};
 use allotment_proto::allot::master_message::Message;
-use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
+use allotment_proto::mesos::{TaskState, TaskStatus};
 use allotment_proto::{allot, convert};
 use allotment_types::{AgentId, FrameworkId, TaskId};
 use bytes::Bytes;
@@ -126,7 +126,7 @@ impl Core {
         let ended = task.is_terminal();
         let news = task.status.as_ref().is_none_or(|s| s.state() != told);
         if news {
-            count(&mut self.out, told);
+            count(&mut self.out, &status);
             let hostname = self.agents.get(agent_id).map(|a| &*a.hostname);
             let message = sentence(&task_id, &framework.info.name, hostname, &status);
             self.out.publish(
@@ -276,7 +276,7 @@ impl Core {
         task.since = self.out.now;
         task.status = Some(Box::new(status.clone()));
         task.unacknowledged = false;
-        count(&mut self.out, state);
+        count(&mut self.out, &status);
         let hostname = self.agents.get(&agent_id).map(|a| &*a.hostname);
         let message = sentence(task_id, &framework.info.name, hostname, &status);
         self.out.publish(
@@ -300,7 +300,9 @@ fn first_task_id(fallback: &TaskId) -> TaskId {
     TaskId::parse(" ").unwrap_or_else(|_| fallback.clone())
 }
 
-fn count(out: &mut Out, state: TaskState) {
+fn count(out: &mut Out, status: &TaskStatus) {
+    out.activity.count_end(status);
+    let state = status.state();
     let counters = &mut out.counters;
     counters.tasks_gone_by_operator += u64::from(state == TaskState::TaskGoneByOperator);
     let counter = match state {

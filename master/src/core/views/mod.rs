@@ -1,8 +1,9 @@
 //! What operators see: plain rows and sums.
 //!
 //! `why` says in sentences why things stand as they do, and `sharing` what the allocation module
-//! knows of that. `metrics`: numbers. `tally`: sums over agents. `rows`, `survey`: what a page asks.
+//! knows of that. `metrics`, `activity`: numbers. `tally`: sums over agents. `rows`, `survey`: what a page asks.
 
+pub(super) mod activity;
 pub(super) mod metrics;
 pub mod rows;
 mod sharing;

@@ -1,20 +1,26 @@
 //! `/metrics/snapshot` and GET_METRICS: the metrics of Mesos that this master measures too.
 
+use std::collections::BTreeMap;
+
 use allotment_client::mesos::Failure;
 use allotment_client::mesos::process::{self, Metrics};
 use allotment_proto::allot::RoleView;
 use allotment_proto::scheduler::call::Type;
+use tokio::sync::{mpsc, oneshot};
 
 use super::super::access::gate::Call;
-use super::super::clock;
+use super::super::driver::Event;
 use super::super::grpc::mismatch;
 use super::super::http::number;
+use super::super::masters::not_leading;
+use super::super::replica::ToReplica;
+use super::super::timings::Statistics;
+use super::super::{clock, folder};
 use super::{Api, failure, messages};
-use crate::core::{self, Reply, Request};
+use crate::core::{self, ActivityCounts, Reply, Request};
 
 /// Mesos' names for the counts of calls.
-const CALLS: [(&str, Type); 13] = [
-    ("register_framework", Type::Subscribe),
+const CALLS: [(&str, Type); 12] = [
     ("unregister_framework", Type::Teardown),
     ("launch_tasks", Type::Accept),
     ("decline_offers", Type::Decline),
@@ -32,31 +38,114 @@ const CALLS: [(&str, Type); 13] = [
     ("resource_request", Type::Request),
 ];
 
-/// A follower knows only that it is one, and its machine.
+/// As in Mesos, a follower reports zero for everything that only the leader knows.
 pub(super) async fn read(api: &Api, caller: &Call) -> Result<Metrics, Failure> {
     let is_leader = api.core().leader_elsewhere().is_none();
     let uptime = clock::now().since(api.started_at).as_secs_f64();
     let mut metrics = process::system_metrics();
     metrics.push(("master/elected".to_owned(), u8::from(is_leader).into()));
     metrics.push(("master/uptime_secs".to_owned(), uptime));
-    // A master serves only after it has read its log.
-    metrics.push(("registrar/log/recovered".to_owned(), 1.0));
+    let events = &api.core().events;
+    let queued = (events.max_capacity() - events.capacity()) as u64;
+    metrics.push(("master/event_queue_messages".to_owned(), number(queued)));
+    let (mut reading, mut statistics) = (Box::default(), Statistics::default());
     if is_leader {
-        let Reply::Metrics(reading) = api.core().ask(Request::Metrics).await.map_err(failure)?
-        else {
-            return Err(mismatch().into());
+        reading = match api.core().ask(Request::Metrics).await.map_err(failure)? {
+            Reply::Metrics(reading) => reading,
+            _ => return Err(mismatch().into()),
         };
-        let events = &api.core().events;
-        let queued = (events.max_capacity() - events.capacity()) as u64;
-        metrics.push(("master/event_queue_messages".to_owned(), number(queued)));
-        counts(&reading, &mut metrics);
-        resources(&reading, &mut metrics);
-        for role in api.roles(caller).await? {
-            of_role(&role, &mut metrics);
+        let asked = ask(events, Event::Statistics).await;
+        statistics = asked.ok_or_else(|| failure(not_leading(None)))?;
+        let roles = api.roles(caller).await?;
+        for role in &roles {
+            of_role(role, &roles, &mut metrics);
         }
     }
+    counts(&reading, &mut metrics);
+    activity(&reading, &statistics.activity, &mut metrics);
+    resources(&reading, &statistics, &mut metrics);
+    let timings = &statistics.timings;
+    metrics.extend(timings.round.metrics("allocator/mesos/allocation_run_ms"));
+    metrics.extend((timings.round_wait).metrics("allocator/mesos/allocation_run_latency_ms"));
+    registrar(api, &statistics, &mut metrics).await;
     metrics.sort_by(|a, b| a.0.cmp(&b.0));
     Ok(metrics)
+}
+
+/// `None` if the loop drops the question.
+async fn ask<E, T>(
+    queue: &mpsc::Sender<E>,
+    question: impl FnOnce(oneshot::Sender<T>) -> E,
+) -> Option<T> {
+    let (answer, answered) = oneshot::channel();
+    queue.send(question(answer)).await.ok()?;
+    answered.await.ok()
+}
+
+/// The Raft log stands for Mesos' registrar.
+async fn registrar(api: &Api, statistics: &Statistics, out: &mut Metrics) {
+    let data_dir = api.data_dir.clone();
+    let bytes = tokio::task::spawn_blocking(move || folder::registry_bytes(&data_dir));
+    let members = ask(&api.replica, ToReplica::Inspect).await;
+    let voters = members.map(|it| it.standing.peers.iter().filter(|peer| peer.voter).count());
+    let recovery = statistics.timings.recovery.as_secs_f64() * 1e3;
+    let all = [
+        // A master serves only after it has read its log.
+        ("log/recovered", Some(1.0)),
+        ("log/ensemble_size", voters.map(|n| number(n as u64))),
+        ("registry_size_bytes", bytes.await.ok().map(number)),
+        (
+            "queued_operations",
+            Some(number(statistics.proposals_queued)),
+        ),
+        ("state_fetch_ms", Some(recovery)),
+    ];
+    for (name, value) in all {
+        out.extend(value.map(|value| (format!("registrar/{name}"), value)));
+    }
+    out.extend(
+        statistics
+            .timings
+            .commit
+            .metrics("registrar/state_store_ms"),
+    );
+}
+
+fn activity(reading: &core::Metrics, counts: &ActivityCounts, out: &mut Metrics) {
+    let calls = |kind: Type| reading.counters.calls_by_type[kind as usize];
+    let (to, from) = (counts.to_executors, counts.from_executors);
+    // The two readings are not of one instant.
+    let subscriptions = calls(Type::Subscribe).saturating_sub(counts.resubscriptions);
+    let all = [
+        ("messages_register_framework", subscriptions),
+        ("messages_reregister_framework", counts.resubscriptions),
+        ("messages_executor_to_framework", from.valid + from.invalid),
+        ("messages_exited_executor", counts.executor_exits),
+        ("messages_unregister_slave", counts.agent_unregistrations),
+        ("messages_update_slave", counts.agent_updates),
+        ("valid_framework_to_executor_messages", to.valid),
+        ("invalid_framework_to_executor_messages", to.invalid),
+        ("valid_executor_to_framework_messages", from.valid),
+        ("invalid_executor_to_framework_messages", from.invalid),
+        (
+            "invalid_status_update_acknowledgements",
+            calls(Type::Acknowledge).saturating_sub(reading.counters.acknowledgements),
+        ),
+        ("slave_unreachable_scheduled", counts.agent_timeouts_started),
+        ("slave_unreachable_canceled", counts.agent_timeouts_canceled),
+        ("recovery_slave_removals", counts.agents_not_recovered),
+    ];
+    out.extend(all.map(|(name, count)| (format!("master/{name}"), number(count))));
+    for ((state, source, reason), count) in &counts.task_ends {
+        let parts = [
+            state.as_str_name(),
+            source.as_str_name(),
+            reason.as_str_name(),
+        ];
+        // Mesos' metrics use the names of its older protocol.
+        let name = parts.join("/").to_lowercase().replace("agent", "slave");
+        out.push((format!("master/{name}"), number(*count)));
+    }
 }
 
 fn counts(reading: &core::Metrics, out: &mut Metrics) {
@@ -116,8 +205,10 @@ fn counts(reading: &core::Metrics, out: &mut Metrics) {
         ),
     ];
     out.extend(all.map(|(name, count)| (format!("master/{name}"), number(count))));
-    for (state, count) in &reading.tasks {
-        out.push((format!("master/tasks_{state}"), number(*count)));
+    for state in ["staging", "starting", "running", "killing", "unreachable"] {
+        let found = reading.tasks.iter().find(|(name, _)| *name == state);
+        let count = found.map_or(0, |(_, count)| *count);
+        out.push((format!("master/tasks_{state}"), number(count)));
     }
     for (name, kind) in CALLS {
         let count = counters.calls_by_type[kind as usize];
@@ -127,7 +218,7 @@ fn counts(reading: &core::Metrics, out: &mut Metrics) {
     out.push(("allocator/mesos/allocation_runs".to_owned(), runs));
 }
 
-fn resources(reading: &core::Metrics, out: &mut Metrics) {
+fn resources(reading: &core::Metrics, statistics: &Statistics, out: &mut Metrics) {
     let mut add = |name: &str, (total, used): (f64, f64)| {
         let fraction = if total > 0.0 { used / total } else { 0.0 };
         for (suffix, value) in [("total", total), ("used", used), ("percent", fraction)] {
@@ -149,12 +240,18 @@ fn resources(reading: &core::Metrics, out: &mut Metrics) {
         add(name, regular);
         add(&format!("{name}_revocable"), revocable);
     }
-    for (name, total, _) in &reading.resources {
-        out.push((format!("allocator/mesos/resources/{name}/total"), *total));
+    let mut all = BTreeMap::from(["cpus", "mem", "disk"].map(|name| (name, (0.0, 0.0))));
+    let known = reading.resources.iter();
+    all.extend(known.map(|(name, total, used)| (name.as_str(), (*total, *used))));
+    for (name, (total, used)) in all {
+        let held = used + statistics.offered.get(name).unwrap_or(&0.0);
+        let prefix = format!("allocator/mesos/resources/{name}");
+        out.push((format!("{prefix}/total"), total));
+        out.push((format!("{prefix}/offered_or_allocated"), held));
     }
 }
 
-fn of_role(role: &RoleView, out: &mut Metrics) {
+fn of_role(role: &RoleView, roles: &[RoleView], out: &mut Metrics) {
     let name = &role.name;
     out.push((
         format!("allocator/mesos/roles/{name}/shares/dominant"),
@@ -163,13 +260,21 @@ fn of_role(role: &RoleView, out: &mut Metrics) {
     if !messages::has_quota(role) {
         return;
     }
+    let children = format!("{name}/");
+    let subtree = (roles.iter()).filter(|it| it.name == *name || it.name.starts_with(&children));
+    let held = subtree.flat_map(|it| it.allocated.scalars.iter().chain(&it.offered.scalars));
+    let mut held = messages::amounts(held);
+    for quota in role.guarantees.iter().chain(&role.limits) {
+        held.entry(quota.name.clone()).or_default();
+    }
     let kinds = [
-        ("guarantee", &role.guarantees),
-        ("limit", &role.limits),
-        ("consumed", &role.consumed),
+        ("guarantee", messages::amounts(&role.guarantees)),
+        ("limit", messages::amounts(&role.limits)),
+        ("consumed", messages::amounts(&role.consumed)),
+        ("offered_or_allocated", held),
     ];
     for (kind, amounts) in kinds {
-        for (resource, amount) in messages::amounts(amounts) {
+        for (resource, amount) in amounts {
             let key = format!("allocator/mesos/quota/roles/{name}/resources/{resource}/{kind}");
             out.push((key, amount.value));
         }

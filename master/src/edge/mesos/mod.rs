@@ -20,6 +20,7 @@ mod scheduler;
 mod state;
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,12 +33,13 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use http::StatusCode;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 
 use super::access::gate::Call;
 use super::clock;
 use super::grpc::CoreService;
 use super::http::elsewhere;
+use super::replica::ToReplica;
 use super::schedulers::Schedulers;
 use crate::Config;
 pub(super) use events::size_of_change;
@@ -50,6 +52,8 @@ const READERS_MAX: usize = 2;
 #[derive(Debug)]
 pub(super) struct Api {
     schedulers: Schedulers,
+    replica: mpsc::Sender<ToReplica>,
+    data_dir: PathBuf,
     streams: scheduler::Streams,
     readers: Arc<Semaphore>,
     flags: Vec<Flag>,
@@ -101,11 +105,14 @@ impl Endpoint {
 impl Api {
     pub(super) fn new(
         schedulers: Schedulers,
+        replica: mpsc::Sender<ToReplica>,
         config: &Config,
         address: (&str, SocketAddr),
     ) -> Self {
         Self {
             schedulers,
+            replica,
+            data_dir: config.data_dir.clone(),
             streams: scheduler::Streams::default(),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             flags: flags::of(config, address),

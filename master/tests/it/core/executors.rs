@@ -161,6 +161,43 @@ fn two_tasks_of_one_accept_share_the_executor_that_the_first_began() {
 }
 
 #[test]
+fn tasks_share_an_executor_whose_variables_and_resources_are_in_another_order() {
+    let mut c = Cluster::new();
+    let agent = c.agent("a", "cpus:4; mem:1024");
+    let fw = c.framework("web");
+    let offer = c.only_offer_to(&fw);
+    let with_variables = |names: [&str; 2]| {
+        let variables = names.map(|name| mesos::environment::Variable {
+            name: name.to_owned(),
+            value: Some(name.to_lowercase()),
+            ..Default::default()
+        });
+        let mut executor = custom("e");
+        executor.command.as_mut().unwrap().environment = Some(mesos::Environment {
+            variables: variables.into(),
+        });
+        executor
+    };
+    let mut reordered = with_variables(["B", "A"]);
+    reordered.resources.reverse();
+    let tasks = vec![
+        hosted("t", &offer, &with_variables(["A", "B"])),
+        hosted("u", &offer, &reordered),
+        hosted("v", &offer, &with_variables(["A", "C"])),
+    ];
+    c.accepts(&fw, &offer, tasks);
+    let launch = c.launches(&agent);
+    assert_eq!(launch.tasks.len(), 2);
+    // A native framework's launch is not marked, so its tasks get no TASK_STARTING.
+    assert_eq!(launch.framework.labels, None);
+    let status = c.status(&fw);
+    assert_eq!(status.task_id.value, "v");
+    let message = status.message();
+    assert!(message.contains("`command.environment[B]`"), "{message}");
+    assert_eq!(c.cpus(&agent), [4.0, 2.5, 0.0]);
+}
+
+#[test]
 fn tasks_with_executors_that_make_no_sense_are_errors() {
     let mut c = Cluster::new();
     let (agent, fw, _) = one(&mut c);
@@ -196,7 +233,7 @@ fn tasks_with_executors_that_make_no_sense_are_errors() {
     ];
     let parts = [
         ("both", "a command and an executor"),
-        ("other", "with a different definition"),
+        ("other", "with a different definition of `name`"),
         ("none", "executor has no command"),
         ("default", "LAUNCH_GROUP"),
         ("slash", "contains '/'"),

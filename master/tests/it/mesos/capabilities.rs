@@ -33,6 +33,21 @@ fn allocation_info_needs_multi_role() {
     });
 }
 
+/// Mesos strips `allocation_info` from these frameworks' offers only.
+#[test]
+fn the_tasks_of_a_framework_without_multi_role_have_allocation_info() {
+    scenario(|c| {
+        let mut agent = c.agent();
+        let mut f = c.framework(info_with(""));
+        f.apply(&[launch(task("t", &agent.id))]);
+        let launched = agent.next("launch");
+        let listed = c.get("GET_TASKS");
+        for task in [&launched["tasks"][0], &listed["tasks"][0]] {
+            assert_eq!(task["resources"][0]["allocation_info"]["role"], "web");
+        }
+    });
+}
+
 #[test]
 fn without_reservation_refinement_reservations_have_the_older_form() {
     scenario(|c| {

@@ -233,6 +233,70 @@ fn the_metrics_snapshot_has_mesos_names() {
 }
 
 #[test]
+fn the_metrics_snapshot_has_what_mesos_exporter_reads() {
+    let c = Cluster::json();
+    let (mut agent, mut f) = c.running();
+    let limit = json!({"role": "web", "limits": {"cpus": {"value": 8}}});
+    c.ok("UPDATE_QUOTA", json!({"quota_configs": [limit]}));
+    f.run(&mut agent, "u");
+    let mut update = agent.update(&f.id, "u", "TASK_FAILED");
+    update["status"]["source"] = json!("SOURCE_AGENT");
+    update["status"]["reason"] = json!("REASON_CONTAINER_LAUNCH_FAILED");
+    // A repeated update counts once.
+    agent.send("update", update.clone());
+    agent.send("update", update);
+    let executor = json!({"framework_id": f.id, "executor_id": id("e")});
+    agent.send("executor_message", patched(&executor, json!({"data": ""})));
+    agent.send("executor_ended", executor);
+    let message = json!({"agent_id": agent.id, "executor_id": id("e"), "data": ""});
+    f.post(202, "MESSAGE", message);
+    let uuid = base64(&[1; 16]);
+    let stray = json!({"agent_id": id("other"), "task_id": id("t"), "uuid": uuid});
+    f.call("ACKNOWLEDGE", stray);
+    let snapshot = || c.endpoint("/metrics/snapshot");
+    let agent_id = agent.disconnect();
+    until(&snapshot, json!({"master/slave_unreachable_scheduled": 1}));
+    let _agent = c.agent_returns(&agent_id, &f.id, &["t"]);
+    let _f = c.framework_returns(&f.disconnect());
+    let metrics = until(
+        &snapshot,
+        json!({
+            "master/task_failed/source_slave/reason_container_launch_failed": 1,
+            "master/slave_unreachable_canceled": 1,
+            "master/recovery_slave_removals": 0,
+            "master/messages_register_framework": 1,
+            "master/messages_reregister_framework": 1,
+            "master/messages_executor_to_framework": 1,
+            "master/messages_exited_executor": 1,
+            "master/messages_unregister_slave": 0,
+            "master/messages_update_slave": 0,
+            "master/valid_executor_to_framework_messages": 1,
+            "master/invalid_executor_to_framework_messages": 0,
+            "master/valid_framework_to_executor_messages": 0,
+            "master/invalid_framework_to_executor_messages": 1,
+            "master/invalid_status_update_acknowledgements": 1,
+            "master/cpus_used": 1,
+            "allocator/mesos/resources/cpus/offered_or_allocated": 4,
+            "allocator/mesos/quota/roles/web/resources/cpus/offered_or_allocated": 4,
+            "registrar/log/ensemble_size": 1,
+            "registrar/queued_operations": 0,
+        }),
+    );
+    let value = |name: String| metrics[&name].as_f64().expect(&name);
+    assert!(value("registrar/registry_size_bytes".into()) > 0.0);
+    assert!(metrics["registrar/state_fetch_ms"].is_number());
+    for timer in [
+        "allocator/mesos/allocation_run_ms",
+        "allocator/mesos/allocation_run_latency_ms",
+        "registrar/state_store_ms",
+    ] {
+        assert!(value(format!("{timer}/count")) >= 1.0, "{timer}");
+        let ranks = "min p50 p90 p95 p99 p999 p9999 max".split(' ');
+        assert!(ranks.map(|it| value(format!("{timer}/{it}"))).is_sorted());
+    }
+}
+
+#[test]
 fn version_flags_and_health_answer_as_in_mesos() {
     let c = Cluster::json();
     let version = json!({"version": "1.11.0", "allotment_version": allotment_proto::VERSION});

@@ -376,10 +376,8 @@ fn a_follower_redirects_to_the_leader_and_answers_503_without_one() {
     for path in ["/health", "/version", "/flags", "/logging/toggle"] {
         follower.http(&format!("GET {path}"), &[], b"").is(200, "");
     }
-    assert_eq!(
-        follower.endpoint("/metrics/snapshot")["master/elected"],
-        0.0
-    );
+    let zeros = json!({"master/elected": 0, "master/tasks_running": 0, "master/cpus_total": 0});
+    assert_like(&follower.endpoint("/metrics/snapshot"), zeros);
     drop((leader, third));
     until(&status, json!(503));
 }

@@ -32,9 +32,11 @@ fn a_task_reaches_its_agent_and_its_updates_reach_the_framework() {
             json!({"name": "caf\u{e9}", "data": data}),
         );
         f.apply(&[launch(task.clone())]);
+        // It makes the agent send TASK_STARTING.
+        let mark = json!({"labels": [{"key": "allot.mesos_semantics"}]});
         assert_like(
             &agent.next("launch"),
-            json!({"framework": {"id": f.id}, "tasks": [task]}),
+            json!({"framework": {"id": f.id, "labels": mark}, "tasks": [task]}),
         );
         for state in ["TASK_STARTING", "TASK_RUNNING", "TASK_FINISHED"] {
             let update = agent.update(&f.id, "t", state);

@@ -196,10 +196,13 @@ impl Core {
             && let Some(framework) = self.frameworks.get(id)
             && let Some(session) = self.agents.get(&pool.agent).and_then(|a| a.session())
         {
-            let launch = allot::Launch {
+            let mut launch = allot::Launch {
                 framework: framework.info.clone(),
                 ..launch
             };
+            if framework.has_mesos_semantics {
+                allotment_client::mesos::semantics::mark(&mut launch.framework);
+            }
             self.out.send_agent(session, Message::Launch(launch));
             self.ask_after_launch(session);
         }
@@ -350,6 +353,7 @@ impl Core {
         );
         let message = message.to_owned();
         let status = master_status(self.out.now, task, Some(agent), state, reason, message);
+        self.out.activity.count_end(&status);
         framework.tell(&mut self.out, status);
     }
 

@@ -17,6 +17,7 @@ use super::super::accept::{Pool, truncated};
 use super::super::operations::{Partial, whole};
 use super::size;
 use crate::core::agents::agent::Agent;
+use crate::core::agents::equivalence::{self, Difference};
 use crate::core::agents::executors;
 use crate::core::agents::executors::Executor;
 use crate::core::frameworks::framework::Framework;
@@ -92,8 +93,8 @@ pub(super) enum TaskFault {
     NoCommand,
     #[error("the task has both a command and an executor; set only one")]
     CommandAndExecutor,
-    #[error("the task's executor differs from its group's; omit `executor` from the tasks")]
-    OtherExecutor,
+    #[error("the task's executor differs from its group's in {0}; omit `executor` from the tasks")]
+    OtherExecutor(Difference),
     #[error("resource limits on a task in a group require `share_cgroups` to be false")]
     LimitsInGroup,
     #[error("task {0} appears twice in the group; remove the duplicate")]
@@ -117,10 +118,10 @@ pub(super) enum TaskFault {
     )]
     ExecutorFramework { named: String, own: FrameworkId },
     #[error(
-        "executor {0} is already running with a different definition; use the same definition, \
-         or choose another id"
+        "executor {0} is already running with a different definition of {1}; use the same \
+         definition, or choose another id"
     )]
-    ExecutorDiffers(ExecutorId),
+    ExecutorDiffers(ExecutorId, Difference),
     #[error(
         "the task's description has {len} bytes, and the limit is {max}; have the task fetch \
          large data instead, for example with `uris`"
@@ -242,9 +243,8 @@ pub(super) fn together(
 
 /// What holds for tasks of groups alone.
 fn in_group(executor: &mesos::ExecutorInfo, info: &mesos::TaskInfo) -> Result<(), TaskFault> {
-    let other = |own: &mesos::ExecutorInfo| !executors::is_same(own, executor);
-    if info.executor.as_deref().is_some_and(other) {
-        return Err(TaskFault::OtherExecutor);
+    if let Some(own) = &info.executor {
+        equivalence::compare(own, executor).map_err(TaskFault::OtherExecutor)?;
     }
     let has_command = names_program(info.command.as_ref(), info.container.as_deref());
     if is_default(executor) && !has_command {
@@ -335,10 +335,9 @@ fn named(
     }
     let key = (framework.id.clone(), id);
     if let Some(known) = agent.executors.get(&key) {
-        return if executors::is_same(&known.info, info) {
-            Ok((key.1, None))
-        } else {
-            Err(TaskFault::ExecutorDiffers(key.1))
+        return match equivalence::compare(&known.info, info) {
+            Ok(()) => Ok((key.1, None)),
+            Err(difference) => Err(TaskFault::ExecutorDiffers(key.1, difference)),
         };
     }
     fields::executor(info).map_err(TaskFault::ExecutorField)?;
