@@ -5,6 +5,7 @@
 //! - `provisioning`: what an operator says of images and networks.
 //! - `lifecycle`: when it exits by itself, and whether it uses the master's relay.
 //! - `isolation`: the isolators by name, and which the operator wants.
+//! - `outcomes`: counts of successes and failures, for the metrics.
 //! - [`core`]: what is decided, without sockets, clocks or processes.
 //! - [`containerizer`]: the launcher process and the containers; [`launcher_main`],
 //!   [`unpack_main`].
@@ -20,6 +21,7 @@ mod gpus;
 mod isolation;
 mod lifecycle;
 mod offered;
+mod outcomes;
 mod provisioning;
 
 pub use allotment_network::{Subnet, firewall_advice, standby_main};

@@ -323,8 +323,11 @@ impl Confinement {
         container: &mesos::ContainerInfo,
         standing: Standing,
     ) -> Result<(), String> {
-        docker::confine(docker::options(container)?, self);
-        let driver = container.docker.as_ref().map_or("", |d| d.volume_driver());
+        let mut options = docker::options(container)?;
+        let of_option = options.volume_driver.take();
+        docker::confine(options, self);
+        let of_field = container.docker.as_ref().map_or("", |d| d.volume_driver());
+        let driver = of_option.as_deref().unwrap_or(of_field);
         for volume in &mut self.volumes {
             if let Some(Source::Named(name)) = &volume.source {
                 volume.source = Some(external::source(driver, name, None)?);

@@ -1,6 +1,8 @@
 //! Turns a task's Docker `parameters` into the agent's own types.
 
-use allotment_images::run_options::{self, VolumeSource};
+use std::collections::BTreeSet;
+
+use allotment_images::run_options::{self, Ignored, VolumeSource};
 use allotment_proto::mesos;
 
 use super::confinement::{Confinement, Rlimit, Source, Volume};
@@ -9,6 +11,9 @@ pub(super) use run_options::RunOptions as Options;
 
 /// The directory of a sandbox that holds its anonymous volumes.
 const ANONYMOUS: &str = ".volumes";
+
+/// Keeps the warning short enough for a status update.
+const WARNINGS_MAX: usize = 20;
 
 /// A file system in memory.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -43,10 +48,28 @@ pub(super) fn options(container: &mesos::ContainerInfo) -> Result<Options, Strin
     };
     options.read("privileged", &docker.privileged().to_string())?;
     for mesos::Parameter { key, value } in &docker.parameters {
+        if Ignored::of(key, value).is_some() {
+            continue;
+        }
         let read = options.read(key, value);
         read.map_err(|why| format!("the parameter {key}={value:?}, but {why}"))?;
     }
     Ok(options)
+}
+
+/// Names the parameters that [`options`] skips, with the reasons. Values may be secrets.
+pub(super) fn warning(container: Option<&mesos::ContainerInfo>) -> Option<String> {
+    let parameters = &container?.docker.as_ref()?.parameters;
+    let ignored = parameters
+        .iter()
+        .filter_map(|mesos::Parameter { key, value }| {
+            let why = Ignored::of(key, value)?;
+            let key = key.trim_start_matches('-');
+            Some(format!("the Docker parameter {key} is ignored: {why}"))
+        });
+    let ignored: BTreeSet<String> = ignored.collect();
+    let shown: Vec<String> = ignored.into_iter().take(WARNINGS_MAX).collect();
+    (!shown.is_empty()).then(|| shown.join("; "))
 }
 
 /// Adds the options that concern isolation.

@@ -53,6 +53,8 @@ pub(super) struct Launcher<'a> {
     pub(super) agent: AgentId,
     pub(super) framework: FrameworkId,
     pub(super) info: &'a mesos::FrameworkInfo,
+    /// The framework expects TASK_STARTING before TASK_RUNNING.
+    pub(super) has_mesos_semantics: bool,
     /// Executors that the master believes to be here.
     pub(super) running: &'a [mesos::ExecutorId],
 }
@@ -181,6 +183,11 @@ impl Core {
             Kind::Custom(Box::new(custom)),
             step,
         );
+        if let Some(warning) = super::docker::warning(info.container.as_ref()) {
+            let (framework, id) = key;
+            let text = format!("executor {id} of framework {framework}: {warning}");
+            step.then.push(Effect::Warn(text));
+        }
         step.then.push(Effect::Start(Box::new(launch)));
         Ok(true)
     }

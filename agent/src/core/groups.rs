@@ -61,6 +61,7 @@ impl Core {
                         Task::starting(&from.agent, &from.framework, task, container, resources)
                             .in_group(key.1.clone(), group, run.container.clone());
                     task.supervise(now, position);
+                    self.report_start(now, from, &mut task, step);
                     if !task.has_lifecycle() {
                         step.then.push(Effect::Start(Box::new(launch)));
                     } else if launch.network.own.is_none() {

@@ -471,6 +471,8 @@ pub struct Counts {
     pub other: u64,
     /// The part of `other` that is TASK_GONE.
     pub gone: u64,
+    /// The part of `other` that is TASK_ERROR.
+    pub error: u64,
     /// Tasks whose container could not be launched.
     pub launch_errors: u64,
     /// Tasks that were evicted from revocable resources.
@@ -497,6 +499,10 @@ impl Counts {
             mesos::TaskState::TaskGone => {
                 self.other += 1;
                 self.gone += 1;
+            }
+            mesos::TaskState::TaskError => {
+                self.other += 1;
+                self.error += 1;
             }
             _ => self.other += 1,
         }
@@ -534,6 +540,8 @@ pub struct Overview {
     pub tasks_staging: usize,
     /// Tasks that run.
     pub tasks_running: usize,
+    /// Live containers of tasks and custom executors that have an image.
+    pub containers_with_image: usize,
     /// Tasks that are being killed.
     pub tasks_killing: usize,
     /// Tasks of an earlier run whose containers were not heard of yet.

@@ -323,7 +323,7 @@ fn lay_out(
         sandbox,
         resources,
         mut confinement,
-        own,
+        mut own,
     } = wanted;
     let invalid = |what: String| Refusal::invalid(format!("{subject}{what}"));
     check_user(settings, command.effective_host_user(framework)).map_err(invalid)?;
@@ -390,6 +390,15 @@ fn lay_out(
     network
         .join_cluster(info, &role)
         .map_err(|what| invalid(format!(" asks for {what}")))?;
+    // Mesos sets it only in Docker containers, and programs use it to detect one.
+    if info
+        .container
+        .as_ref()
+        .is_some_and(|it| it.docker.is_some())
+    {
+        let name = format!("mesos-{}", sandbox.container.as_str());
+        own.push(("MESOS_CONTAINER_NAME", name));
+    }
     let place = (agent, &sandbox.framework, directory.as_str());
     // The programs of an image are where it says, and not where the machine's are.
     let machines = if image.is_some() {

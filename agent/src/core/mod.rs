@@ -256,6 +256,7 @@ impl Core {
             tasks_starting: count(Task::is_starting),
             tasks_staging: count(|t| t.is_starting() && t.state() == mesos::TaskState::TaskStaging),
             tasks_running: count(Task::is_running),
+            containers_with_image: self.n_containers_with_image(),
             tasks_killing: count(Task::is_killing),
             tasks_recovering: count(Task::is_recovering),
             executors: self.executors.len(),
@@ -272,6 +273,21 @@ impl Core {
             revocable_cpus_used: self.revocable_held(),
             counts: self.counts,
         }
+    }
+
+    fn n_containers_with_image(&self) -> usize {
+        let tasks = self
+            .containers
+            .values()
+            .filter_map(|key| self.tasks.get(key));
+        let of_tasks = tasks.filter_map(|task| task.info().container.as_deref());
+        let executors = self.executors.values().filter(|it| it.kind.is_custom());
+        let of_executors = executors.filter_map(|it| it.info.container.as_ref());
+        let all = of_tasks.chain(of_executors);
+        all.filter(|it| {
+            it.docker.is_some() || it.mesos.as_ref().is_some_and(|it| it.image.is_some())
+        })
+        .count()
     }
 
     /// Whether anything of a task runs here or is about to.

@@ -502,8 +502,18 @@ impl Task {
         if !waits || !self.pending.is_empty() {
             return;
         }
+        self.report_starting(now, Some(message), random);
+    }
+
+    /// Queues TASK_STARTING.
+    pub(super) fn report_starting(
+        &mut self,
+        now: Timestamp,
+        message: Option<String>,
+        random: &mut Random,
+    ) {
         let mut status = self.status(now, TaskState::TaskStarting, random);
-        status.message = Some(message);
+        status.message = message;
         self.push(status);
     }
 

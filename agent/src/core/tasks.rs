@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use allotment_client::mesos::semantics;
 use allotment_proto::{allot, mesos};
 use allotment_types::{ExecutorId, FrameworkId, TaskId, Timestamp};
 
@@ -15,7 +16,7 @@ use super::{
 };
 
 impl Core {
-    pub(super) fn on_launch(&mut self, now: Timestamp, launch: allot::Launch, step: &mut Step) {
+    pub(super) fn on_launch(&mut self, now: Timestamp, mut launch: allot::Launch, step: &mut Step) {
         // The master drops these tasks when the agent unregisters. Until then they keep their
         // resources, whereas a refusal would have them offered and launched here again.
         if self.stopping != super::Stopping::No {
@@ -31,6 +32,7 @@ impl Core {
             ));
             return;
         };
+        let has_mesos_semantics = semantics::take_mark(&mut launch.framework);
         self.know_framework(&framework, &launch.framework, step);
         let mut tasks = Vec::with_capacity(launch.tasks.len());
         for info in launch.tasks {
@@ -58,6 +60,7 @@ impl Core {
             agent,
             framework: framework.clone(),
             info: &launch.framework,
+            has_mesos_semantics,
             running: &launch.running_executors,
         };
         let executors = tasks
@@ -133,9 +136,32 @@ impl Core {
         self.free.subtract(&launch.resources.unshared());
         self.containers.insert(container.clone(), key.clone());
         let resources = launch.resources.clone();
-        let task = Task::starting(&from.agent, &from.framework, info, container, resources);
+        let mut task = Task::starting(&from.agent, &from.framework, info, container, resources);
+        self.report_start(now, from, &mut task, step);
         step.then.push(Effect::Start(Box::new(launch)));
         self.take_on(now, key, task, step);
+    }
+
+    /// Logs the ignored Docker parameters of an admitted task, and queues the TASK_STARTING that
+    /// Mesos' built-in executors send. Native frameworks are spared that acknowledged update, and
+    /// a task with a lifecycle reports its own states.
+    pub(super) fn report_start(
+        &mut self,
+        now: Timestamp,
+        from: &Launcher<'_>,
+        task: &mut Task,
+        step: &mut Step,
+    ) {
+        let warning = super::docker::warning(task.info().container.as_deref());
+        if let Some(warning) = &warning {
+            let (id, framework) = (&task.info().task_id.value, &from.framework);
+            let text = format!("task {id} of framework {framework}: {warning}");
+            step.then.push(Effect::Warn(text));
+        }
+        if from.has_mesos_semantics && !task.has_lifecycle() {
+            task.assume_address(self.settings.ip);
+            task.report_starting(now, warning, &mut self.random);
+        }
     }
 
     /// Says why a task is not started.
@@ -148,6 +174,7 @@ impl Core {
         step: &mut Step,
     ) {
         self.counts.other += 1;
+        self.counts.error += u64::from(refusal.state == mesos::TaskState::TaskError);
         let container = ContainerId::from_random(&mut self.random);
         let owner = (&from.agent, &from.framework);
         let task = Task::refused(now, owner, info, container, refusal, &mut self.random);

@@ -34,6 +34,7 @@ use crate::containerizer::supervisor::nested::NestedSandbox;
 use crate::containerizer::supervisor::provision::Provisioner;
 use crate::containerizer::supervisor::sandbox::{destroy_volume, make_volume, remove_sandbox};
 use crate::core::{Core, Effect, Input, Probe, Record, outlasts_power};
+use crate::outcomes::Outcomes;
 
 /// How many queued facts one turn takes in before it writes and acts.
 const BATCH_LEN: usize = 256;
@@ -396,17 +397,20 @@ async fn sleep_until(deadline: Option<allotment_types::Timestamp>) {
 }
 
 /// Deletes sandboxes one after the other.
-pub(super) async fn collect(work_dir: PathBuf, mut garbage: mpsc::UnboundedReceiver<String>) {
+pub(super) async fn collect(
+    work_dir: PathBuf,
+    mut garbage: mpsc::UnboundedReceiver<String>,
+    removals: Outcomes,
+) {
     while let Some(folder) = garbage.recv().await {
         let work_dir = work_dir.clone();
         let shown = folder.clone();
         let removed = spawn_blocking(move || remove_sandbox(&work_dir, &folder)).await;
+        let removed = removed.unwrap_or_else(|died| Err(std::io::Error::other(died)));
+        removals.count(&removed);
         match removed {
-            Ok(Ok(())) => tracing::debug!(sandbox = %shown, "sandbox collected"),
-            Ok(Err(error)) => {
-                tracing::warn!(sandbox = %shown, %error, "a sandbox cannot be deleted");
-            }
-            Err(error) => tracing::error!(%error, "deleting a sandbox failed"),
+            Ok(()) => tracing::debug!(sandbox = %shown, "sandbox collected"),
+            Err(error) => tracing::warn!(sandbox = %shown, %error, "a sandbox cannot be deleted"),
         }
     }
 }

@@ -71,6 +71,7 @@ use super::core::{
     Checkpoint, Core, Departure, ExecutorSettings, ExitPolicy, Input, LogBound, Settings, Shrunk,
 };
 use super::fetcher::Fetcher;
+use super::outcomes::Outcomes;
 pub(crate) use allocation::gpus as job_gpus;
 pub use allocation::within_allocation;
 pub use ephemeral::EphemeralDir;
@@ -268,7 +269,7 @@ async fn start_agent(mut config: Config) -> Result<Running, StartError> {
         pids_max: config.pids_max,
         isolators: config.isolators.clone(),
         fetches_max: config.fetches_max,
-        fetcher,
+        fetcher: fetcher.clone(),
         provisioner: provisioner.clone(),
         tasks_outlive_agent: config.tasks_outlive_agent,
     };
@@ -332,7 +333,12 @@ async fn start_agent(mut config: Config) -> Result<Running, StartError> {
     core.recover_addresses(|container| containerizer.own_address(container));
     let log = checkpoint::Log::begin(&work_dir, &found, &core.snapshot()).map_err(unusable)?;
     let (garbage, garbage_queue) = mpsc::unbounded_channel();
-    let collector = tokio::spawn(driver::collect(work_dir.clone(), garbage_queue));
+    let sandbox_removals = Outcomes::default();
+    let collector = tokio::spawn(driver::collect(
+        work_dir.clone(),
+        garbage_queue,
+        sandbox_removals.clone(),
+    ));
     let disk_watch = tokio::spawn(watch_disk(
         work_dir.clone(),
         config.disk_watch_interval,
@@ -362,6 +368,9 @@ async fn start_agent(mut config: Config) -> Result<Running, StartError> {
         started,
         recovery_time: clock::now().since(started),
         recovery_errors: found.damage.len(),
+        fetcher,
+        sandbox_removals,
+        root_removals: provisioner.root_removals(),
     };
     let instance = uuid::Uuid::new_v4().to_string();
     let mut routes = http::router(files, exec, executors.clone(), images, process, &instance);

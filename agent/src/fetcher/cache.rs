@@ -106,6 +106,13 @@ impl Cache {
         })
     }
 
+    /// The size of the complete files.
+    pub(super) fn used_bytes(&self) -> u64 {
+        let index = self.lock();
+        let sizes = index.entries.values().filter_map(|entry| entry.size.get());
+        sizes.sum()
+    }
+
     /// Holds the file of a key, there or not.
     pub(super) fn hold(self: &Arc<Self>, key: Key) -> Held {
         let mut index = self.lock();

@@ -28,6 +28,7 @@ use allotment_images::Web;
 
 use super::containerizer::{act_as, with_fs_user};
 use super::core::launch::Uri;
+use super::outcomes::Outcomes;
 use cache::Cache;
 pub(crate) use client::web;
 use extract::{Kind, Limits};
@@ -70,6 +71,8 @@ pub(crate) struct Fetcher {
     settings: FetcherSettings,
     cache: Arc<Cache>,
     web: Web,
+    /// One count for each task that has URIs.
+    pub(crate) fetches: Outcomes,
 }
 
 impl Fetcher {
@@ -86,7 +89,13 @@ impl Fetcher {
             cache: Arc::new(Cache::new(&work_dir.join("fetch"), settings.cache_size)?),
             web: web(settings.clone(), cluster),
             settings,
+            fetches: Outcomes::default(),
         })
+    }
+
+    /// The cache's limit and its current size, in bytes.
+    pub(crate) fn cache_bytes(&self) -> (u64, u64) {
+        (self.settings.cache_size, self.cache.used_bytes())
     }
 
     /// Brings all of `uris` into `sandbox`, owned by `user`.
@@ -94,6 +103,17 @@ impl Fetcher {
     /// # Errors
     /// A sentence with the URI and the reason.
     pub(crate) async fn fetch(
+        &self,
+        uris: &[Uri],
+        sandbox: &Path,
+        user: Option<&Switch>,
+    ) -> Result<(), String> {
+        let fetched = self.fetch_all(uris, sandbox, user).await;
+        self.fetches.count(&fetched);
+        fetched
+    }
+
+    async fn fetch_all(
         &self,
         uris: &[Uri],
         sandbox: &Path,

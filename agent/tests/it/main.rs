@@ -21,6 +21,7 @@ mod isolation;
 mod lifecycle;
 mod masters;
 mod mesos_session;
+mod mesos_tasks;
 mod mounts;
 mod nested;
 mod nested_core;

@@ -83,6 +83,12 @@ class Calls(ClusterTest):
         ports = next(resource for resource in offer["resources"] if resource["name"] == "ports")
         self.assertEqual(ports["ranges"], {"range": [{"begin": 31000, "end": 31099}]})
 
+    def test_a_command_starts_before_it_runs(self) -> None:
+        self.framework.submit("short", command={"value": "true"})
+        self.framework.wait_for("short", "TASK_FINISHED")
+        states = dict.fromkeys(update["state"] for update in self.framework.updates)
+        self.assertEqual(list(states), ["TASK_STARTING", "TASK_RUNNING", "TASK_FINISHED"])
+
     def test_messages_and_kills_reach_the_executor(self) -> None:
         self.framework.submit_to_executor("held", "hold")
         running = self.framework.wait_for("held", "TASK_RUNNING")

@@ -44,6 +44,7 @@ use super::volume_plugins::VolumePlugins;
 use crate::core::image::{Image, ImageName};
 use crate::core::shared::SharedOrder;
 use crate::core::{ContainerId, Input, Launch};
+use crate::outcomes::Outcomes;
 use crate::provisioning::ProvisionSettings;
 
 /// How often somebody is told what is waited for.
@@ -62,6 +63,7 @@ struct Inner {
     /// Opened at the start for the cluster network, or else for the first container that needs it.
     opened: OnceCell<Result<Networks, String>>,
     roots: PathBuf,
+    root_removals: Outcomes,
     id_ranges: IdRanges,
     shared: SharedNetworks,
     plugins: VolumePlugins,
@@ -105,10 +107,11 @@ impl Provisioner {
     ) -> io::Result<Self> {
         let roots = work_dir.join("roots");
         fs::create_dir_all(&roots)?;
+        let root_removals = Outcomes::default();
         for entry in fs::read_dir(&roots)? {
             let entry = entry?;
             if !live.contains(&*entry.file_name().to_string_lossy()) {
-                remove(&entry.path());
+                remove(&entry.path(), &root_removals);
             }
         }
         let store = Arc::new(Store::open(&work_dir.join("images"))?);
@@ -131,6 +134,7 @@ impl Provisioner {
             left_mounted: plugins.left_behind(&live),
             plugins,
             roots,
+            root_removals,
             id_ranges: IdRanges::new(work_dir),
             volumes: GroupVolumes::new(work_dir),
             live,
@@ -424,9 +428,9 @@ impl Provisioner {
                 networks.detach(&deserted).await;
             }
             this.0.plugins.unmount(&name).await;
-            let root = this.0.roots.join(&name);
+            let (root, removals) = (this.0.roots.join(&name), this.root_removals());
             let _ = spawn_blocking(move || {
-                remove(&root);
+                remove(&root, &removals);
                 drop(provided);
             })
             .await;
@@ -499,6 +503,11 @@ impl Provisioner {
         }
     }
 
+    /// Counts the deletions of containers' root file systems.
+    pub(crate) fn root_removals(&self) -> Outcomes {
+        self.0.root_removals.clone()
+    }
+
     /// The folder with what a container changed of its image.
     pub(super) fn changes(&self, container: &ContainerId) -> PathBuf {
         self.0.roots.join(container.as_str()).join("upper")
@@ -540,8 +549,10 @@ fn check_host_ports(launch: &Launch) -> Result<(), String> {
     ))
 }
 
-fn remove(folder: &Path) {
-    if let Err(error) = remove_all(folder) {
+fn remove(folder: &Path, removals: &Outcomes) {
+    let removed = remove_all(folder);
+    removals.count(&removed);
+    if let Err(error) = removed {
         tracing::warn!(folder = %folder.display(), %error, "cannot remove a container's root file system");
     }
 }

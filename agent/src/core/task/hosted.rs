@@ -203,7 +203,7 @@ impl Task {
         matches!(self.host, Host::Group { .. })
             && !self.has_lifecycle()
             && matches!(self.phase, Phase::Running { .. })
-            && self.state == TaskState::TaskStaging
+            && matches!(self.state, TaskState::TaskStaging | TaskState::TaskStarting)
     }
 
     /// Fills in what an executor's status leaves out.

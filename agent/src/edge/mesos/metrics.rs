@@ -43,7 +43,8 @@ impl Operator {
             ("tasks_failed", counts.failed),
             ("tasks_killed", counts.killed),
             ("tasks_gone", counts.gone),
-            ("tasks_lost", counts.other - counts.gone),
+            ("tasks_error", counts.error),
+            ("tasks_lost", counts.other - counts.gone - counts.error),
             ("executors_terminated", counts.executors_terminated),
             ("executors_preempted", counts.preempted),
             ("container_launch_errors", counts.launch_errors),
@@ -58,10 +59,32 @@ impl Operator {
         let all = all.chain(gauges.map(|(name, n)| (name, n as f64)));
         let all = all.chain(counters.map(|(name, n)| (name, n as f64)));
         let mut metrics: Metrics = all.map(|(name, n)| (format!("slave/{name}"), n)).collect();
-        metrics.push((
-            "gc/path_removals_pending".to_owned(),
-            now.sandboxes_kept as f64,
-        ));
+        let (fetches, removals) = (&process.fetcher.fetches, &process.sandbox_removals);
+        let (cache_total, cache_used) = process.fetcher.cache_bytes();
+        let others = [
+            ("gc/path_removals_pending", now.sandboxes_kept as u64),
+            ("gc/path_removals_succeeded", removals.succeeded()),
+            ("gc/path_removals_failed", removals.failed()),
+            (
+                "containerizer/fetcher/task_fetches_succeeded",
+                fetches.succeeded(),
+            ),
+            (
+                "containerizer/fetcher/task_fetches_failed",
+                fetches.failed(),
+            ),
+            ("containerizer/fetcher/cache_size_total_bytes", cache_total),
+            ("containerizer/fetcher/cache_size_used_bytes", cache_used),
+            (
+                "containerizer/mesos/filesystem/containers_new_rootfs",
+                now.containers_with_image as u64,
+            ),
+            (
+                "containerizer/mesos/provisioner/remove_container_errors",
+                process.root_removals.failed(),
+            ),
+        ];
+        metrics.extend(others.map(|(name, n)| (name.to_owned(), n as f64)));
         add_resources(&now, &mut metrics);
         metrics.extend(system_metrics());
         Ok(metrics)

@@ -34,6 +34,8 @@ use axum::http::StatusCode;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::query::Query;
+use crate::fetcher::Fetcher;
+use crate::outcomes::Outcomes;
 use sessions::Sessions;
 
 /// The name of Mesos' agent process, which can precede every path.
@@ -50,6 +52,10 @@ pub(super) struct Process {
     pub(super) recovery_time: Duration,
     /// Parts of the checkpoint that could not be read.
     pub(super) recovery_errors: usize,
+    pub(super) fetcher: Fetcher,
+    pub(super) sandbox_removals: Outcomes,
+    /// Of containers' root file systems.
+    pub(super) root_removals: Outcomes,
 }
 
 /// The state of the operator API and the older endpoints.

@@ -1,0 +1,32 @@
+//! Counts of work that the edge does outside the core, for the metrics.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// How often one kind of work succeeded and failed. Clones share the counts.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Outcomes(Arc<Counts>);
+
+#[derive(Debug, Default)]
+struct Counts {
+    succeeded: AtomicU64,
+    failed: AtomicU64,
+}
+
+impl Outcomes {
+    pub(crate) fn count<T, E>(&self, outcome: &Result<T, E>) {
+        let counter = match outcome {
+            Ok(_) => &self.0.succeeded,
+            Err(_) => &self.0.failed,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn succeeded(&self) -> u64 {
+        self.0.succeeded.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn failed(&self) -> u64 {
+        self.0.failed.load(Ordering::Relaxed)
+    }
+}
