@@ -159,6 +159,7 @@ check_rust() {
     step 'documentation examples' timeout --verbose 3600 cargo test --workspace --doc --quiet
     cargo_step clippy clippy --workspace --all-targets --quiet -- -D warnings
     full_step rustdoc env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --lib --bins --examples --no-deps --quiet
+    full_step 'public Rust API' bash .ci/semver.sh
     full_step 'licences, bans and sources' cargo deny --log-level error check licenses bans sources
 }
 

@@ -163,7 +163,15 @@ fill_cargo-deny() {
     fi
 }
 
+# Debian 12 has no cargo-semver-checks. Its own profile would optimise every dependency.
+fill_cargo-semver-checks() {
+    env -u CARGO_TARGET_DIR cargo install --quiet --locked --debug --root "$1" "cargo-semver-checks@$2" \
+        --config 'profile.dev.package."*".opt-level=0' --config profile.dev.debug=false \
+        --config profile.dev.incremental=false
+}
+
 cached cargo-deny 0.19.0
+cached cargo-semver-checks 0.51.0
 cached htcondor trixie
 cached templates 'tosca-parser==2.15.0 aws-sam-translator==1.115.0'
 cached aws 'awscli==1.45.11 boto3==1.43.11 moto==5.2.1 flask==3.1.2 flask-cors==6.0.1'
