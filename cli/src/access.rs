@@ -15,7 +15,7 @@ pub(crate) mod user;
 
 use std::process::ExitCode;
 
-use allotment_client::enroll::{Newcomer, enroll};
+use allotment_client::enroll::{EnrollmentRequest, enroll};
 use allotment_proto::allot::access_client::AccessClient;
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{
@@ -55,7 +55,7 @@ pub(crate) async fn login(ctx: &Context, args: Login) -> anyhow::Result<ExitCode
     let Some(token) = &args.token else {
         return oidc::login(&file, &args.oidc.unwrap_or_default(), args.issuer).await;
     };
-    let enrolled = enroll(token, Newcomer::default()).await;
+    let enrolled = enroll(token, EnrollmentRequest::default()).await;
     let material = enrolled.map_err(Failure::Usage)?.material;
     credentials::set_aside(&file)?;
     material.write(&file)?;

@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use allotment_client::enroll::{Newcomer, enroll, keep, keep_hourly};
+use allotment_client::enroll::{EnrollmentRequest, enroll, keep, keep_hourly};
 use allotment_client::{members, updates};
 use allotment_security::credentials::Material;
 use allotment_security::verify::fingerprint;
@@ -188,7 +188,7 @@ impl Joining {
     ) -> anyhow::Result<Joined> {
         let file = ctx.credentials.clone().unwrap_or_else(|| folder.join(FILE));
         if let Some(invitation) = &self.join {
-            let newcomer = Newcomer {
+            let newcomer = EnrollmentRequest {
                 name: hosts.first().cloned(),
                 hosts: hosts.clone(),
             };
@@ -229,7 +229,11 @@ impl Joining {
 
 /// Replaces credentials that predate the token's CA. The identity must stay the same, because an
 /// agent's id and a framework's state are bound to it.
-async fn rejoin(file: &Path, invitation: &Invitation, newcomer: Newcomer) -> anyhow::Result<()> {
+async fn rejoin(
+    file: &Path,
+    invitation: &Invitation,
+    newcomer: EnrollmentRequest,
+) -> anyhow::Result<()> {
     let old = Material::read(file)?;
     let mut known = old.roots.iter().filter_map(fingerprint);
     let Some(who) = old

@@ -13,7 +13,7 @@ use std::process::{Command, ExitCode};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use allotment_client::enroll::{Newcomer, enroll_as};
+use allotment_client::enroll::{EnrollmentRequest, enroll_as};
 use allotment_proto::allot::access_client::AccessClient;
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{ChangeAccessRequest, MakeToken};
@@ -356,7 +356,7 @@ fn rights(unit: Unit) -> Vec<String> {
 /// Gets a certificate for a role and puts it where its unit looks; returns the masters.
 async fn join(plan: &Plan, unit: Unit, invitation: &Invitation) -> anyhow::Result<Vec<String>> {
     let (file, owner) = unit.key();
-    let newcomer = Newcomer {
+    let newcomer = EnrollmentRequest {
         name: Some(match unit.kind() {
             Kind::Program => unit.to_string(),
             _ => plan.name.clone(),

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use allotment_client::guard::{Door, Pass};
+use allotment_client::guard::{AccessPermit, AuthContext};
 use allotment_proto::allot::containers_server::Containers;
 use allotment_proto::allot::exec_input::Input;
 use allotment_proto::allot::exec_output::Output;
@@ -177,13 +177,13 @@ impl Containers for ExecService {
 }
 
 /// A command in a task has the task's access to the host, so the caller must be allowed its user.
-async fn may_enter(door: &Door, launch: &Launch) -> Result<(), Status> {
+async fn may_enter(door: &AuthContext, launch: &Launch) -> Result<(), Status> {
     let user = launch.user.clone().unwrap_or_else(accounts::current_user);
     may_run_as(door, &user).await
 }
 
 /// Serves somebody as long as he may.
-async fn until(pass: Pass, chunks: Chunks, served: impl Future<Output = ()>) {
+async fn until(pass: AccessPermit, chunks: Chunks, served: impl Future<Output = ()>) {
     tokio::select! {
         () = served => {}
         status = pass.is_over() => drop(chunks.send(Err(status)).await),

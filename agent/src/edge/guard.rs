@@ -1,10 +1,10 @@
 //! What stands before every request at this agent's port: who asks, and whether he may.
 //!
 //! Tasks' files and programs beside tasks are for whoever runs things in the task's role; which task
-//! it is, the service that answers finds out, and asks the [`Door`]. Custom executors are
+//! it is, the service that answers finds out, and asks the [`AuthContext`]. Custom executors are
 //! authenticated by the executor API itself, and may connect without TLS.
 
-use allotment_client::guard::{Door, Guard};
+use allotment_client::guard::{AuthContext, Guard};
 use allotment_security::incoming::PeerSocket;
 use allotment_security::{Object, Right, accounts, origin};
 use axum::extract::{ConnectInfo, Request, State};
@@ -72,8 +72,8 @@ pub(super) fn audited(response: impl IntoResponse) -> Response {
 }
 
 /// The door that the gate put beside a request.
-pub(super) fn door<T>(request: &tonic::Request<T>) -> Result<Door, Status> {
-    let found = request.extensions().get::<Door>().cloned();
+pub(super) fn door<T>(request: &tonic::Request<T>) -> Result<AuthContext, Status> {
+    let found = request.extensions().get::<AuthContext>().cloned();
     found
         .ok_or_else(|| Status::internal("the request has no authentication context; this is a bug"))
 }
@@ -120,7 +120,7 @@ fn is_change(call: &str) -> bool {
 }
 
 /// Checks that the caller may act as a Unix user of this host, who may be given by number.
-pub(super) async fn may_run_as(door: &Door, user: &str) -> Result<(), Status> {
+pub(super) async fn may_run_as(door: &AuthContext, user: &str) -> Result<(), Status> {
     let caller = door.caller().await?;
     if caller.may_run_as("*").is_ok() {
         return Ok(());

@@ -1,7 +1,7 @@
 //! `GET /usage/FRAMEWORK/TASK`: what a task uses at this moment.
 //! `GET /usage/FRAMEWORK/TASK/history`: its samples over time.
 
-use allotment_client::guard::Door;
+use allotment_client::guard::AuthContext;
 use allotment_security::Right;
 use allotment_types::{FrameworkId, TaskId};
 use axum::extract::{Path, State};
@@ -25,7 +25,7 @@ pub(super) fn router(queries: mpsc::Sender<Query>) -> Router {
 
 async fn usage(
     State(queries): State<mpsc::Sender<Query>>,
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     Path((framework, task)): Path<(String, String)>,
 ) -> Result<Json<Value>, (StatusCode, String)> {
     let (framework, task) = authorize(&door, &framework, &task).await?;
@@ -49,7 +49,7 @@ async fn usage(
 
 async fn history(
     State(queries): State<mpsc::Sender<Query>>,
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     Path((framework, task)): Path<(String, String)>,
 ) -> Result<Json<Value>, (StatusCode, String)> {
     let (framework, task) = authorize(&door, &framework, &task).await?;
@@ -69,7 +69,7 @@ async fn history(
 }
 
 async fn authorize(
-    door: &Door,
+    door: &AuthContext,
     framework: &str,
     task: &str,
 ) -> Result<(FrameworkId, TaskId), (StatusCode, String)> {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use allotment_framework_sdk::api::{ExecutorNews, TaskState};
+use allotment_framework_sdk::api::{ExecutorEvent, TaskState};
 use allotment_framework_sdk::{Call, Command, Event, Executor, Operation, Task};
 use bytes::Bytes;
 
@@ -50,7 +50,7 @@ fn counting(id: &str, to: &str) -> Task {
 
 impl Framework {
     /// The next that is heard of an executor.
-    fn executor_news(&mut self) -> ExecutorNews {
+    fn executor_news(&mut self) -> ExecutorEvent {
         if let Some(news) = self.executor_news.pop_front() {
             return news;
         }
@@ -76,7 +76,7 @@ fn one_executor_counts_for_many_tasks_and_its_framework_hears_of_it() {
     assert!(failed.message.unwrap().contains("is not a valid count"));
     framework.update("many", TaskState::TaskRunning);
     framework.update("few", TaskState::TaskFinished);
-    let ExecutorNews::Message(sum) = framework.executor_news() else {
+    let ExecutorEvent::Message(sum) = framework.executor_news() else {
         panic!("no sum");
     };
     let sum: u64 = std::str::from_utf8(&sum).unwrap().parse().unwrap();
@@ -96,7 +96,7 @@ fn one_executor_counts_for_many_tasks_and_its_framework_hears_of_it() {
     });
     assert!(matches!(
         framework.executor_news(),
-        ExecutorNews::Message(_)
+        ExecutorEvent::Message(_)
     ));
     framework.call(Call::Kill {
         task: "many".parse().unwrap(),
@@ -108,7 +108,7 @@ fn one_executor_counts_for_many_tasks_and_its_framework_hears_of_it() {
         agent: offer.agent,
         executor: "counter".parse().unwrap(),
     });
-    assert_eq!(framework.executor_news(), ExecutorNews::Ended(Some(0)));
+    assert_eq!(framework.executor_news(), ExecutorEvent::Ended(Some(0)));
     framework.leave();
 }
 
@@ -144,7 +144,7 @@ fn a_group_of_tasks_shares_a_folder_and_ends_together() {
     framework.update("server", TaskState::TaskRunning);
     framework.update("client", TaskState::TaskFailed);
     // The two come in either order.
-    assert_eq!(framework.executor_news(), ExecutorNews::Ended(Some(0)));
+    assert_eq!(framework.executor_news(), ExecutorEvent::Ended(Some(0)));
     let killed = framework.update("server", TaskState::TaskKilled);
     assert!(killed.message.unwrap().contains("group"));
     let log = cluster.allot(&["task", "logs", "client"]).ok();

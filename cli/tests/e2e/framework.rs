@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::{
-    Call, Command, Config, Event, ExecutorNews, Offer, Scheduler, Task, Update,
+    Call, Command, Config, Event, ExecutorEvent, Offer, Scheduler, Task, Update,
 };
 use allotment_types::{FrameworkId, Resources, Role};
 use tokio::runtime::Runtime;
@@ -20,7 +20,7 @@ pub(crate) struct Framework {
     /// Updates that were heard while something else was awaited.
     backlog: Vec<Update>,
     /// What was heard of executors before it was asked for: messages are not in order with updates.
-    pub(crate) executor_news: VecDeque<ExecutorNews>,
+    pub(crate) executor_news: VecDeque<ExecutorEvent>,
     pub(crate) id: FrameworkId,
 }
 

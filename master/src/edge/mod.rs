@@ -39,7 +39,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use allotment_allocator::{Allocator, Drf};
-use allotment_client::enroll::Newcomer;
+use allotment_client::enroll::EnrollmentRequest;
 use allotment_proto::VERSION;
 use allotment_proto::convert::domain_to_wire;
 use allotment_proto::mesos::{Address, MasterInfo};
@@ -459,7 +459,7 @@ async fn enroll(
     hosts: &[String],
 ) -> Result<Option<String>, StartError> {
     let refused = |why: String| StartError::Join(JoinError::Token(why));
-    let newcomer = Newcomer {
+    let newcomer = EnrollmentRequest {
         hosts: hosts.to_vec(),
         name: None,
     };

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use allotment_client::guard::Door;
+use allotment_client::guard::AuthContext;
 use allotment_client::mesos::{Codec, Failure, process};
 use allotment_images::Name;
 use allotment_proto::agent::call::Type;
@@ -31,7 +31,7 @@ pub(super) fn routes() -> Router<Arc<Operator>> {
 
 async fn serve(
     State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
@@ -119,13 +119,13 @@ pub(super) fn unsupported() -> Failure {
 }
 
 /// Container calls can run commands in any task, as any user.
-async fn may_use_containers(door: &Door) -> Result<(), Failure> {
+async fn may_use_containers(door: &AuthContext) -> Result<(), Failure> {
     door.may_in(Right::Run, Object::Cluster).await?;
     Ok(may_run_as(door, "*").await?)
 }
 
 /// Answers the reads that need no [`View`].
-async fn read(operator: &Operator, door: &Door, call: Call) -> Result<Answer, Failure> {
+async fn read(operator: &Operator, door: &AuthContext, call: Call) -> Result<Answer, Failure> {
     let mut answer = Answer::default();
     let work_dir = &operator.process.work_dir;
     let kind = match call.r#type() {

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{Read, Seek, SeekFrom};
 use std::sync::Arc;
 
-use allotment_client::guard::Door;
+use allotment_client::guard::AuthContext;
 use allotment_client::mesos::{Failure, Parameters};
 use allotment_proto::mesos::FileInfo;
 use axum::extract::State;
@@ -34,7 +34,7 @@ pub(super) fn routes() -> Router<Arc<Operator>> {
 /// The parameter `path`, and where it leads if the caller may read that.
 async fn requested(
     operator: &Operator,
-    door: &Door,
+    door: &AuthContext,
     query: &Parameters,
 ) -> Result<(String, Found), Failure> {
     let path = query.get("path").filter(|path| !path.is_empty());
@@ -45,7 +45,7 @@ async fn requested(
 
 async fn browse(
     State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     QueryString(query): QueryString,
 ) -> Result<Json<Value>, Failure> {
     let (path, found) = requested(&operator, &door, &query).await?;
@@ -95,7 +95,7 @@ fn mode_text(mode: u32) -> String {
 /// Without `offset`, the response only has the file's size, as its `offset`.
 async fn read(
     State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     QueryString(query): QueryString,
 ) -> Result<Json<Value>, Failure> {
     let (_, found) = requested(&operator, &door, &query).await?;
@@ -129,7 +129,7 @@ fn whole_characters(mut bytes: Vec<u8>, offset: u64, size: u64) -> String {
 
 async fn download(
     State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     QueryString(query): QueryString,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use allotment_client::guard::Door;
+use allotment_client::guard::AuthContext;
 use allotment_client::mesos::process::{self, respond_object};
 use allotment_client::mesos::{Codec, Failure, Parameters, respond};
 use allotment_proto::json;
@@ -45,7 +45,7 @@ impl<S: Sync> FromRequestParts<S> for QueryString {
 
 async fn agent_state(
     State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     _: QueryString,
 ) -> Result<Response, Failure> {
     let shared = Arc::clone(&operator);
@@ -69,7 +69,7 @@ async fn metrics(
 }
 
 async fn toggle(
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     QueryString(query): QueryString,
 ) -> Result<Response, Failure> {
     if query.get("level").is_none() && query.get("duration").is_none() {
@@ -81,7 +81,7 @@ async fn toggle(
 
 async fn containers(
     State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     QueryString(query): QueryString,
 ) -> Result<Response, Failure> {
     let flag = |name: &str| match query.get(name) {
@@ -107,7 +107,7 @@ async fn containers(
 
 async fn statistics(
     State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     _: QueryString,
 ) -> Result<Response, Failure> {
     let mut measured = operator.measure(&door, Wanted::default()).await?;

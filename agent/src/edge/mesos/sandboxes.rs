@@ -11,7 +11,7 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use allotment_client::guard::Door;
+use allotment_client::guard::AuthContext;
 use allotment_client::mesos::Failure;
 use allotment_proto::mesos::{FileInfo, TimeInfo};
 use allotment_security::{Object, Right, accounts};
@@ -45,7 +45,11 @@ pub(super) struct Found {
 }
 
 /// Checks that the caller may read the sandbox that `path` is in, and finds it.
-pub(super) async fn find(door: &Door, work_dir: &Path, path: &str) -> Result<Found, Failure> {
+pub(super) async fn find(
+    door: &AuthContext,
+    work_dir: &Path,
+    path: &str,
+) -> Result<Found, Failure> {
     let place = Place::parse(work_dir, path);
     match place
         .as_ref()

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use allotment_client::guard::Door;
+use allotment_client::guard::AuthContext;
 use allotment_client::mesos::Failure;
 use allotment_proto::agent::response::get_containers::Container;
 use allotment_proto::mesos::{ExecutorInfo, ResourceStatistics};
@@ -35,7 +35,7 @@ impl Operator {
     /// Measures the containers that the caller may view.
     pub(super) async fn measure(
         &self,
-        door: &Door,
+        door: &AuthContext,
         wanted: Wanted,
     ) -> Result<Vec<Measured>, Failure> {
         let (containers, disks) = ask(&self.queries, Query::Containers).await?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use allotment_client::guard::Door;
+use allotment_client::guard::AuthContext;
 use allotment_client::mesos::Failure;
 use allotment_proto::agent::response;
 use allotment_proto::json::legacy::in_both_forms;
@@ -51,7 +51,7 @@ impl Operator {
     /// Runs `work` on the caller's view, on a thread that may block.
     pub(super) async fn with_view<T: Send + 'static>(
         &self,
-        door: &Door,
+        door: &AuthContext,
         work: impl FnOnce(View) -> T + Send + 'static,
     ) -> Result<T, Failure> {
         let caller = door.caller().await?;
