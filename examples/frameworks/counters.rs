@@ -2,7 +2,7 @@
 //! The process is the executor of `examples/executors/counter.rs`.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program")]
 use allotment_framework_sdk::{
-    Command, Config, Event, Executor, ExecutorNews, Scheduler, Task, Uri,
+    Command, Config, Event, Executor, ExecutorEvent, Scheduler, Task, Uri,
 };
 use std::{error::Error, mem::take};
 
@@ -58,7 +58,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
                 }
             }
             Event::Executor {
-                news: ExecutorNews::Message(sum),
+                news: ExecutorEvent::Message(sum),
                 ..
             } => println!("counted {} so far", String::from_utf8_lossy(&sum)),
             Event::Disconnected { reason } => eprintln!("{reason}"),

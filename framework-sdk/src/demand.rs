@@ -1,5 +1,7 @@
 //! Tell the master everything that waits, so that it can reserve, backfill and preempt for it.
 //!
+//! [`crate::scheduling`] does that for you. Use [`Demands`] only with raw offers.
+//!
 //! ```
 //! use allotment_framework_sdk::Role;
 //! use allotment_framework_sdk::demand::{Demands, RunTime, Shape, Waiting};

@@ -1,7 +1,8 @@
 //! What a launch may say beyond [`crate::Task`] and [`crate::Executor`]: limits above the request,
 //! a check, the container around an executor.
 //!
-//! They go along with a call, by [`crate::Handle::call_with`].
+//! They go along with a raw call, by [`crate::Handle::call_with`].
+//! [`TaskBuilder`](crate::scheduling::TaskBuilder) fills them in for you.
 
 use std::collections::BTreeMap;
 

@@ -1,23 +1,23 @@
 //! Write a framework: subscribe, receive offers, launch tasks, hear how they do.
 //!
-//! - [`api`]: the typed events a framework hears and calls it makes.
-//! - [`extras`]: what a launch may say in addition.
-//! - [`groups`]: init tasks, restarts, probes and shared volumes.
-//! - [`config`]: who the framework is and where its masters are.
-//! - [`driver`]: the connection that keeps itself up, on tokio.
-//! - [`runtime`]: a whole framework process, with standbys, durable state and an HTTP API.
-//! - [`executor`]: the other side, a program that runs tasks.
-//! - [`session`]: the same as a pure state machine, for simulators.
-//! - [`leader`]: which of several masters leads.
-//! - [`election`]: which of a framework's own processes leads.
-//! - [`store`]: state that outlives the framework's machine, kept by the masters.
-//! - [`cluster`]: what agents there are and what they have free, to tell people why something waits.
-//! - [`sandbox`]: what tasks write, while they write it.
-//! - [`wants`]: which offers a framework wants.
-//! - [`demand`], [`plan`]: everything that waits, and the master's plan for it.
-//! - [`testing`]: drive a framework's core without a cluster.
+//! Use the highest layer that fits:
 //!
-//! A first framework is explained line by line in `docs/writing-a-framework.md`.
+//! - [`tasks`]: keyed tasks with retries, as an async API or for a pure core.
+//! - [`scheduling`]: offer handling for a core that places its own tasks.
+//! - [`runtime`]: a whole framework process, with standbys, durable state and an HTTP API.
+//! - [`driver`]: the connection, with raw offers. [`session`] is the same as a pure state machine.
+//!
+//! The other modules serve these:
+//!
+//! - [`api`]: the session's events and calls. [`extras`], [`demand`] and [`wants`] extend them, and
+//!   [`plan`] is the master's answer.
+//! - [`config`]: who the framework is and where its masters are.
+//! - [`groups`]: init tasks, restarts, probes and shared volumes. [`executor`]: custom executors.
+//! - [`store`]: durable state in the masters. [`election`]: which of a framework's processes leads.
+//! - [`leader`]: which master leads. [`cluster`]: the agents and shares. [`sandbox`]: tasks' files.
+//! - [`testing`]: a small harness. The crate `allotment-test-cluster` has the real master.
+//!
+//! `docs/writing-a-framework.md` is the tutorial.
 //!
 //! A framework needs no other crate of Allotment's: what signatures hold is here by its name, and
 //! whole in [`types`] (ids, resources, roles, time) and [`proto`] (Mesos' messages).

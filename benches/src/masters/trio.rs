@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use allotment_framework_sdk::security::{Credentials, Material, Newcomer, enroll};
+use allotment_framework_sdk::security::{Credentials, EnrollmentRequest, Material, enroll};
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
@@ -93,7 +93,7 @@ impl Trio {
             .token(&["agent"])?
             .parse()
             .map_err(anyhow::Error::msg)?;
-        let enrolled = enroll(&token, Newcomer::default());
+        let enrolled = enroll(&token, EnrollmentRequest::default());
         let enrolled = place.runtime.block_on(enrolled);
         self.agents = Some(enrolled.map_err(anyhow::Error::msg)?.material);
         Ok(())

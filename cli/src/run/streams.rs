@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_framework_sdk::sandbox::{Piece, Position, Sandbox, SandboxError, Sandboxes};
+use allotment_framework_sdk::sandbox::{FileChunk, Position, Sandbox, SandboxError, Sandboxes};
 use allotment_proto::allot::SandboxSummary;
 use allotment_types::{AgentId, FrameworkId, TaskId};
 use anyhow::Context as _;
@@ -54,7 +54,7 @@ impl Place {
         &self,
         file: File,
         from: Position,
-    ) -> Result<BoxStream<'static, Result<Piece, SandboxError>>, SandboxError> {
+    ) -> Result<BoxStream<'static, Result<FileChunk, SandboxError>>, SandboxError> {
         let (framework, task, name) = (&self.framework, &self.task, file.name());
         let direct = async {
             let sandbox = Sandbox::connect(&self.agent_url).await?;
@@ -170,7 +170,7 @@ struct Copied {
 }
 
 impl Copied {
-    fn add(&mut self, piece: &Piece) {
+    fn add(&mut self, piece: &FileChunk) {
         let before = self.next.file;
         self.rotated |= before.is_some() && before != piece.next.file;
         self.next = piece.next;

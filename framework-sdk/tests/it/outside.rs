@@ -17,14 +17,15 @@ fn the_cargo_toml_of_the_guide_builds_its_examples_outside_of_the_checkout() {
     let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     // Not below the checkout: whatever is there belongs to its workspace.
     let outside = tempfile::tempdir().unwrap();
-    let package = outside.path().join("sweep");
+    let package = outside.path().join("mapreduce");
     // What comes from crates.io is compiled by the first run alone.
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("outside");
     std::fs::create_dir_all(package.join("src/bin")).unwrap();
     std::os::unix::fs::symlink(checkout, outside.path().join("allotment")).unwrap();
     std::fs::write(package.join("Cargo.toml"), cargo_toml()).unwrap();
     for (example, place) in [
-        ("frameworks/sweep.rs", "src/main.rs"),
+        ("frameworks/mapreduce.rs", "src/main.rs"),
+        ("frameworks/sweep.rs", "src/bin/sweep.rs"),
         ("frameworks/counters.rs", "src/bin/counters.rs"),
         ("executors/counter.rs", "src/bin/counter.rs"),
     ] {
@@ -47,6 +48,7 @@ fn the_cargo_toml_of_the_guide_builds_its_examples_outside_of_the_checkout() {
     assert!(built.status.success(), "{said}");
 
     for (program, expected) in [
+        ("mapreduce", "usage: mapreduce MASTER"),
         ("sweep", "usage: sweep MASTER"),
         ("counters", "usage: counters MASTER"),
         // No agent started it.

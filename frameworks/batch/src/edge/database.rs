@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use allotment_framework_sdk::default_role::{self, DefaultRole};
-use allotment_framework_sdk::runtime::{Opening, Storage, StorageError};
+use allotment_framework_sdk::runtime::{Storage, StorageContext, StorageError};
 use anyhow::{Context as _, anyhow};
 
 use crate::core::{Durable, Record};
@@ -39,7 +39,7 @@ impl Storage for Database {
 
     async fn open(
         directory: &Directory,
-        opening: Opening<'_>,
+        opening: StorageContext<'_>,
     ) -> Result<(Self, Durable), StorageError> {
         let (path, history_max) = (directory.path.clone(), directory.history_max);
         let opened = tokio::task::spawn_blocking(move || Store::open(&path, history_max));

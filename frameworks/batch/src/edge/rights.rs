@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use allotment_framework_sdk::security::{Caller, Denied, Door, Object, Right};
+use allotment_framework_sdk::security::{AuthContext, Caller, Denied, Object, Right};
 use allotment_proto::allot::{JobSelection, JobUser, JobView, SubmitJobsRequest};
 use tonic::{Request, Status};
 
@@ -58,7 +58,7 @@ fn denied(caller: &Caller, why: &Denied) -> Status {
 /// # Errors
 /// What he shows is worth nothing.
 pub(crate) async fn asker<T>(request: &Request<T>, rules: &Arc<Rules>) -> Result<Asker, Status> {
-    let door = request.extensions().get::<Door>().cloned();
+    let door = request.extensions().get::<AuthContext>().cloned();
     // In front of every request somebody puts one there.
     let door =
         door.ok_or_else(|| Status::internal("the request was not authenticated; this is a bug"))?;
@@ -75,7 +75,7 @@ pub(crate) async fn asker<T>(request: &Request<T>, rules: &Arc<Rules>) -> Result
 
 /// Names the object of a request for the audit log.
 pub(crate) fn about<T>(request: &Request<T>, object: impl FnOnce(&T) -> String) {
-    if let Some(door) = request.extensions().get::<Door>() {
+    if let Some(door) = request.extensions().get::<AuthContext>() {
         door.about(object(request.get_ref()));
     }
 }

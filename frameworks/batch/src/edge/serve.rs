@@ -3,7 +3,7 @@
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use allotment_framework_sdk::runtime::Handle;
-use allotment_framework_sdk::security::{Door, Right};
+use allotment_framework_sdk::security::{AuthContext, Right};
 use allotment_proto::allot;
 use allotment_proto::allot::JobSelection;
 use allotment_proto::allot::batch_server::Batch;
@@ -195,7 +195,7 @@ impl Batch for Server {
         &self,
         request: Request<allot::SubmitJobsRequest>,
     ) -> Result<Response<allot::SubmitJobsResponse>, Status> {
-        let door = request.extensions().get::<Door>().cloned();
+        let door = request.extensions().get::<AuthContext>().cloned();
         let asker = self.asker(&request).await?;
         asker.may(Right::Run)?;
         let mut request = request.into_inner();

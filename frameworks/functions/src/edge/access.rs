@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use allotment_framework_sdk::Role;
 use allotment_framework_sdk::runtime::Failure;
-use allotment_framework_sdk::security::{Caller, Certified, Door, Object, Peer, Right, teams};
+use allotment_framework_sdk::security::{
+    AuthContext, Caller, Certified, Object, Peer, Right, teams,
+};
 use axum::extract::{ConnectInfo, FromRequestParts};
 use bytes::Bytes;
 use http::StatusCode;
@@ -24,7 +26,7 @@ pub(super) struct Visit {
     pub(super) process: Arc<Process>,
     pub(super) leader: Leader,
     pub(super) caller: Caller,
-    pub(super) door: Door,
+    pub(super) door: AuthContext,
     peer: Peer,
 }
 

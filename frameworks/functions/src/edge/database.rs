@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use allotment_framework_sdk::default_role;
-use allotment_framework_sdk::runtime::{Entries, KeyValue, Opening, Storage, StorageError};
+use allotment_framework_sdk::runtime::{Entries, KeyValue, Storage, StorageContext, StorageError};
 use anyhow::{Context as _, ensure};
 use redb::{ReadableTable as _, TableDefinition};
 
@@ -99,7 +99,7 @@ impl Storage for Database {
 
     async fn open(
         directory: &PathBuf,
-        opening: Opening<'_>,
+        opening: StorageContext<'_>,
     ) -> Result<(Self, Entries), StorageError> {
         let (path, cluster) = (directory.clone(), opening.store.cluster());
         let opened = tokio::task::spawn_blocking(move || read(&path, cluster)).await;

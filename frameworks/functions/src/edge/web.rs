@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use allotment_framework_sdk::runtime::{Access, Failure, Routes, Target, now, read_body};
-use allotment_framework_sdk::security::{Door, Object, Peer, Right};
+use allotment_framework_sdk::security::{AuthContext, Object, Peer, Right};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Request, State};
@@ -40,7 +40,7 @@ async fn notify(leader: Leader, request: Request) -> Result<StatusCode, Failure>
 async fn call(
     State(process): State<Arc<Process>>,
     leader: Leader,
-    (Extension(door), Extension(Target(uri))): (Extension<Door>, Extension<Target>),
+    (Extension(door), Extension(Target(uri))): (Extension<AuthContext>, Extension<Target>),
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
 ) -> Result<Response, Failure> {

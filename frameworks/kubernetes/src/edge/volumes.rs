@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::volumes::{VolumeClaims, VolumeRequest};
 use allotment_framework_sdk::runtime::{Failure, Leader, Process};
-use allotment_framework_sdk::security::{Caller, Door};
+use allotment_framework_sdk::security::{AuthContext, Caller};
 use axum::extract::State;
 use axum::{Extension, Json};
 
@@ -28,7 +28,7 @@ pub(super) async fn list(
 pub(super) async fn change(
     State(process): State<Arc<Process<Kubernetes>>>,
     leader: Leader<Kubernetes>,
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     Json(request): Json<VolumeRequest>,
 ) -> Result<(), Failure> {
     door.about(format!("volume {}", request.instance));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use allotment_framework_sdk::runtime::{
     Access, Failure, Leader, Location, Process, Routes, read_body,
 };
-use allotment_framework_sdk::security::{Caller, Door, Peer, Right};
+use allotment_framework_sdk::security::{AuthContext, Caller, Peer, Right};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, State};
@@ -126,7 +126,7 @@ async fn abdicate(State(process): Shared, leader: Leader<Services>) -> Response<
 async fn marathon(
     State(process): Shared,
     leader: Leader<Services>,
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     Extension(caller): Extension<Caller>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: http::Request<Body>,
@@ -151,7 +151,7 @@ fn of_leader(process: &Process<Services>, answer: Answer) -> Response<Body> {
 
 async fn answer(
     (process, leader): (&Process<Services>, &Leader<Services>),
-    (door, caller, peer): (&Door, &Caller, &Peer),
+    (door, caller, peer): (&AuthContext, &Caller, &Peer),
     head: &Parts,
     body: Body,
 ) -> Result<Answer, Answer> {

@@ -2,7 +2,7 @@
 
 use allotment_framework_sdk::runtime::volumes::{VolumeClaims, VolumeRequest};
 use allotment_framework_sdk::runtime::{Failure, Leader};
-use allotment_framework_sdk::security::{Caller, Door};
+use allotment_framework_sdk::security::{AuthContext, Caller};
 use axum::{Extension, Json};
 
 use super::Services;
@@ -18,7 +18,7 @@ pub(super) async fn list(
 
 pub(super) async fn change(
     leader: Leader<Services>,
-    Extension(door): Extension<Door>,
+    Extension(door): Extension<AuthContext>,
     Json(request): Json<VolumeRequest>,
 ) -> Result<(), Failure> {
     door.about(format!("volumes of {}", request.instance));

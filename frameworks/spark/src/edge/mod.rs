@@ -14,7 +14,7 @@ use allotment_framework_sdk::runtime::{
     self, Access, Context, Descriptor, Explanation, Failure, Leader, Metric, Process, Query,
     Replicated, Routes, Running, Service, StartError, Storage as _, Term,
 };
-use allotment_framework_sdk::security::Door;
+use allotment_framework_sdk::security::AuthContext;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::BoxFuture;
 
@@ -151,8 +151,8 @@ impl Service for Spark {
         process: &Process<Self>,
         signer: &Option<Signer>,
         request: &Parts,
-        door: Door,
-    ) -> Result<Door, Failure> {
+        door: AuthContext,
+    ) -> Result<AuthContext, Failure> {
         rights::authenticate(process, signer.as_ref(), request, door)
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use allotment_framework_sdk::Role;
 use allotment_framework_sdk::runtime::{self, Failure, Leader, Process};
 use allotment_framework_sdk::security::{
-    Caller, Certified, Denied, Door, Identity, Material, Object, Peer, Right,
+    AuthContext, Caller, Certified, Denied, Identity, Material, Object, Peer, Right,
 };
 use axum::extract::{ConnectInfo, FromRequestParts};
 use http::request::Parts;
@@ -18,7 +18,7 @@ use crate::core::Answer;
 
 /// An authenticated client.
 pub(super) struct Visitor {
-    pub(super) door: Door,
+    pub(super) door: AuthContext,
     pub(super) caller: Caller,
     /// What a driver sends in the caller's name: a new token for a caller with a certificate, or
     /// else the one in the request.
@@ -39,7 +39,7 @@ fn own_identity(process: &Process<Spark>) -> Option<Identity> {
     process.config.credentials.material()?.identity()
 }
 
-fn door_of(process: &Process<Spark>, peer: &Peer, identity: Identity) -> Door {
+fn door_of(process: &Process<Spark>, peer: &Peer, identity: Identity) -> AuthContext {
     let peer = Peer {
         certified: Certified::Somebody(Arc::new(identity)),
         ..peer.clone()
@@ -52,8 +52,8 @@ pub(super) fn authenticate(
     process: &Process<Spark>,
     signer: Option<&Signer>,
     request: &Parts,
-    door: Door,
-) -> Result<Door, Failure> {
+    door: AuthContext,
+) -> Result<AuthContext, Failure> {
     let token = bearer(request).filter(|token| token.starts_with(PREFIX) && !door.is_certified());
     let (Some(token), Some(signer), Some(own), Some(peer)) =
         (token, signer, own_identity(process), peer(request))
@@ -88,7 +88,7 @@ impl FromRequestParts<Arc<Process<Spark>>> for Visitor {
     ) -> Result<Self, Answer> {
         let known = &request.extensions;
         let (Some(door), Some(caller), Some(leader), Some(peer)) = (
-            known.get::<Door>(),
+            known.get::<AuthContext>(),
             known.get::<Caller>(),
             known.get::<Leader<Spark>>(),
             peer(request),

@@ -1,6 +1,6 @@
 //! What others hear of apps as it happens: Marathon's event stream, before HTTP.
 
-use allotment_framework_sdk::api::{ExecutorNews, TaskState, Update};
+use allotment_framework_sdk::api::{ExecutorEvent, TaskState, Update};
 use allotment_types::{AgentId, ExecutorId, TaskId};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
@@ -163,13 +163,13 @@ impl Core {
         &mut self,
         agent: &AgentId,
         executor: &ExecutorId,
-        news: &ExecutorNews,
+        news: &ExecutorEvent,
     ) {
         let task = executor
             .as_str()
             .strip_prefix("marathon-")
             .and_then(InstanceId::of_task);
-        if let (ExecutorNews::Message(data), Some((app, ..))) = (news, task) {
+        if let (ExecutorEvent::Message(data), Some((app, ..))) = (news, task) {
             let body = json!({
                 "executorId": executor.as_str(),
                 "slaveId": agent.as_str(),
