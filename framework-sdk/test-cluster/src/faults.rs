@@ -203,8 +203,11 @@ impl TestCluster {
 
     pub(crate) fn on_fault_due(&mut self) {
         let now = self.now();
-        let due = self.injector.repairs.extract_if(.., |_, at| *at <= now);
-        for (repair, _) in due.collect::<Vec<_>>() {
+        let (due, later): (BTreeMap<_, _>, _) = std::mem::take(&mut self.injector.repairs)
+            .into_iter()
+            .partition(|(_, at)| *at <= now);
+        self.injector.repairs = later;
+        for repair in due.into_keys() {
             self.repair(repair);
         }
         if let Some((faults, _)) = self.injector.active.take_if(|(_, at)| *at <= now) {

@@ -1,5 +1,7 @@
 //! The test cluster, as a framework's author uses it.
 
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
 mod cluster;
 mod inputs;
 mod keeper;
