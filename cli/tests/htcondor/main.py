@@ -38,9 +38,10 @@ def record(pattern: str) -> int:
 def check(allot: Path, pattern: str, timeout: int) -> int:
     cases = _selected(pattern)
     expected = fixture.read(cases)
+    # Read first: the cluster hides /var/tmp, where the checkout may be.
+    comparison = Comparison()
     with allotment.started(allot, _CORES) as variables:
         results = runner.run_all(cases, variables, parallel=24, timeout=timeout)
-    comparison = Comparison()
     failed = 0
     for each in cases:
         result = results[each.name]
