@@ -110,9 +110,12 @@ impl Pool {
             if machine.connected_agent().is_some() {
                 continue;
             }
+            // A short task can pass between two views, and a short idle time then ends the machine.
+            let has_lasted = machine.age(now) >= PROVEN_AFTER
+                || agent.idle_seconds >= self.record.spec.idle_secs as f64;
             let is_working = agent.connected
                 && machine.phase() == Phase::Running
-                && (agent.tasks > 0 || machine.age(now) >= PROVEN_AFTER);
+                && (agent.tasks > 0 || has_lasted);
             if is_working && !std::mem::replace(&mut machine.is_proven, true) {
                 self.backoff = Backoff::default();
             }

@@ -95,6 +95,26 @@ fn a_failing_pool_backs_off_shows_the_error_and_recovers_by_itself() {
     assert_eq!(site.view("std").state, "full");
 }
 
+#[test]
+fn an_agent_that_lasts_until_its_idle_time_ends_the_failure_of_its_pool() {
+    let mut site = Site::new();
+    let brief = Spec {
+        idle_secs: 2,
+        ..spec(4, 10)
+    };
+    let behaviour = site.pool("std", brief);
+    (behaviour.rejects_starts, behaviour.hostname) = (true, Some("m0"));
+    site.cluster.submit(&Work {
+        avoids: Some(0),
+        ..Kind::Job.of("a", 1, 1)
+    });
+    site.pass(5.0);
+    assert_eq!(site.view("std").state, "failing");
+    site.behaviour("std").rejects_starts = false;
+    site.pass(120.0);
+    assert_ne!(site.view("std").state, "failing");
+}
+
 /// hyperqueue 861.
 #[test]
 fn reclaimed_agents_do_not_pause_a_pool_and_a_failing_pool_does_not_hold_up_the_next() {
