@@ -50,10 +50,16 @@ impl RegistryChecks {
         self.subscribed.insert(framework);
     }
 
+    /// Whether a later term has had a leader. A master that was paused during its election learns
+    /// of its victory that late. It has no lease then, and must never act.
+    pub(crate) const fn is_superseded(&self, term: u64) -> bool {
+        term < self.term
+    }
+
     /// A master begins to lead with this registry.
     ///
     /// # Errors
-    /// When somebody else led in this term or in a later one, when the registry is not what was
+    /// When somebody else led in this term, when the registry is not what was
     /// acknowledged and proposed before, or when it lacks a framework that was told otherwise.
     pub(crate) fn on_lead(
         &mut self,
@@ -67,12 +73,8 @@ impl RegistryChecks {
                  {term}, and now master {place} becomes its leader"
             ));
         }
-        if term < self.term {
-            return Err(format!(
-                "a term has one leader: master {place} becomes the leader in term {term} after \
-                 term {} had a leader",
-                self.term
-            ));
+        if self.is_superseded(term) {
+            return Ok(());
         }
         let lacks = difference(&self.promised, registry);
         while self.promised != *registry {
@@ -229,14 +231,22 @@ mod tests {
     }
 
     #[test]
-    fn nobody_leads_in_the_term_of_another_or_before_it_or_twice_in_its_own() {
-        for (place, term) in [(1, 2), (1, 1), (0, 2)] {
+    fn nobody_leads_in_the_term_of_another_or_twice_in_its_own() {
+        for (place, term) in [(1, 2), (0, 2)] {
             assert!(
                 registry_checks()
                     .on_lead(place, term, &after(&[1500]))
                     .is_err()
             );
         }
+    }
+
+    #[test]
+    fn a_victory_in_an_earlier_term_changes_nothing() {
+        let mut registry_checks = registry_checks();
+        registry_checks.on_lead(1, 1, &after(&[])).unwrap();
+        assert!(registry_checks.is_superseded(1) && !registry_checks.is_superseded(2));
+        assert!(registry_checks.on_lead(1, 3, &after(&[])).is_err());
     }
 
     #[test]

@@ -103,8 +103,18 @@ impl World {
         }
     }
 
-    /// Nobody else may act at the moment at which somebody does.
+    /// Nobody else may act at the moment at which somebody does, and no later term has had a leader.
     fn check_alone(&self, master: usize) -> Checked {
+        let process = self.masters.get(master).and_then(|it| it.process.as_ref());
+        if let Some(leadership) = process.and_then(|it| it.leadership.as_ref())
+            && self.registry_checks.is_superseded(leadership.term)
+        {
+            return Err(format!(
+                "two masters never act at once: master {master} acts in term {} after a later \
+                 term had a leader",
+                leadership.term
+            ));
+        }
         let other = (0..self.masters.len()).find(|m| *m != master && self.may_act(*m));
         match other {
             Some(other) => Err(format!(

@@ -335,7 +335,9 @@ impl World {
             format!("master {master} is the leader in term {term}")
         });
         self.registry_checks.on_lead(master, term, &registry)?;
-        self.task_checks.on_new_master();
+        if !self.registry_checks.is_superseded(term) {
+            self.task_checks.on_new_master();
+        }
         let info = mesos::MasterInfo {
             id: format!("M{}", self.registry_checks.n_leaderships()),
             ip: 0x0100_007f,

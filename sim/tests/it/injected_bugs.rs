@@ -116,5 +116,5 @@ fn a_vote_that_is_granted_twice_is_found() {
         found.is_some_and(|found| found.invariant.starts_with("a term has one leader"))
     };
     let seed = (0..300).find(has_two_leaders).expect("no seed finds it");
-    assert!(violation(seed, InjectedBug::None).is_none(), "seed {seed}");
+    assert_eq!(violation(seed, InjectedBug::None), None);
 }
