@@ -8,9 +8,11 @@ use super::site::{Site, spec};
 use crate::contention::users::Kind;
 
 const POOLS: [(&str, u64, u32); 2] = [("small", 2, 4), ("wide", 8, 2)];
+/// The seconds of a turn, and of a call to the provider.
+const SLICE: f64 = 1.0;
 
 fn run(seed: u64) {
-    let (mut rng, mut site) = (Rng::with_seed(seed), Site::with(seed, &[], 1.0));
+    let (mut rng, mut site) = (Rng::with_seed(seed), Site::with(seed, &[], SLICE));
     for (name, cores, max) in POOLS {
         site.pool(
             name,
@@ -78,7 +80,13 @@ fn run(seed: u64) {
         "seed {seed}: {:?} of {n_jobs}",
         site.outcomes()
     );
-    // Only the provider cut tasks short, never the controller.
+    // Only the provider cut tasks short, never the controller, unless their agent registered
+    // while the call of `stop` was on its way.
+    let raced = site.provider.instances.iter().filter_map(|it| {
+        let (started, agent) = it.agent?;
+        (it.ended? <= started + SLICE).then_some(agent)
+    });
+    reclaimed.extend(raced);
     let mut cut = site
         .cluster
         .runs
