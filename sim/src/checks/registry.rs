@@ -59,8 +59,8 @@ impl RegistryChecks {
     /// A master begins to lead with this registry.
     ///
     /// # Errors
-    /// When somebody else led in this term, when the registry is not what was
-    /// acknowledged and proposed before, or when it lacks a framework that was told otherwise.
+    /// When the term already had a leader, when the registry matches no acknowledged or proposed
+    /// state, or when it lacks a framework whose subscription was acknowledged.
     pub(crate) fn on_lead(
         &mut self,
         place: usize,

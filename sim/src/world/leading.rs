@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// Nobody else may act at the moment at which somebody does, and no later term has had a leader.
+    /// Checks that no other master has a valid lease, and that no later term has had a leader.
     fn check_alone(&self, master: usize) -> Checked {
         let process = self.masters.get(master).and_then(|it| it.process.as_ref());
         if let Some(leadership) = process.and_then(|it| it.leadership.as_ref())
