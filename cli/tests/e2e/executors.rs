@@ -66,9 +66,10 @@ fn one_executor_counts_for_many_tasks_and_its_framework_hears_of_it() {
     let cluster = Cluster::start(&["cpus:4;mem:2048"]);
     let mut framework = Framework::subscribe(&cluster.url, "counters");
     let offer = framework.offer();
+    // Tasks reach the executor in this order, so "many" counts on every tick that "few" does.
     let tasks = vec![
-        counting("few", "3"),
         counting("many", "100000"),
+        counting("few", "3"),
         counting("none", "x"),
     ];
     framework.accept(&offer, tasks, Duration::ZERO);
