@@ -1,6 +1,7 @@
 //! Amounts as people type them: cores, and memory with or without a unit.
 
 use allotment_types::Fixed;
+use allotment_types::resources::SizeSyntax;
 
 /// Cores: `2`, `2.0` or `0.5`.
 pub(crate) fn cores(text: &str) -> Result<Fixed, String> {
@@ -20,23 +21,19 @@ pub(crate) fn mib(text: &str) -> Result<Fixed, String> {
 
 /// As [`mib`], with nothing below zero refused.
 pub(crate) fn size(text: &str) -> Result<f64, String> {
+    const MIB: f64 = 1_048_576.0;
     let wrong =
         || "use a number of MiB, or a number with a unit, such as 512, 512m or 16g".to_owned();
     let text = text.trim();
     if let Ok(number) = text.parse() {
         return Ok(number);
     }
-    let unit = text.find(|c: char| c.is_alphabetic()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(unit);
-    let number: f64 = number.trim_end().parse().map_err(|_| wrong())?;
-    let mib = match unit.to_ascii_lowercase().as_str() {
-        "" | "m" | "mb" | "mi" | "mib" => 1.0,
-        "k" | "kb" | "ki" | "kib" => 1.0 / 1024.0,
-        "g" | "gb" | "gi" | "gib" => 1024.0,
-        "t" | "tb" | "ti" | "tib" => 1024.0 * 1024.0,
-        _ => return Err(wrong()),
-    };
-    Ok(number * mib)
+    // A plain `B` is more likely a mistyped `MB` or `GB` than a size in bytes.
+    let split = SizeSyntax::Binary
+        .split(text, MIB)
+        .filter(|(_, unit)| *unit > 1.0);
+    let (number, unit) = split.ok_or_else(wrong)?;
+    Ok(number.parse::<f64>().map_err(|_| wrong())? * unit / MIB)
 }
 
 fn positive(number: f64) -> Result<Fixed, String> {

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use allotment_security::{Credentials, Incoming};
+use allotment_types::text::percent_decode;
 use anyhow::Context as _;
 use axum::Router;
 use axum::body::Body;
@@ -17,11 +18,19 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use http::{Method, StatusCode, header};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::AsyncReadExt as _;
 
 use crate::exit::Failure;
 use crate::output;
 use crate::signals;
+
+const ESCAPED_IN_LINKS: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b'/');
 
 /// Arguments of `allot serve`.
 #[derive(Debug, clap::Args)]
@@ -108,21 +117,6 @@ async fn resolve(root: &Path, asked: &str) -> Option<PathBuf> {
     real.starts_with(root).then_some(real)
 }
 
-fn percent_decode(text: &str) -> Option<String> {
-    let mut bytes = text.bytes();
-    let mut decoded = Vec::with_capacity(text.len());
-    while let Some(byte) = bytes.next() {
-        if byte != b'%' {
-            decoded.push(byte);
-            continue;
-        }
-        let digit = |byte: Option<u8>| char::from(byte?).to_digit(16);
-        let (high, low) = (digit(bytes.next())?, digit(bytes.next())?);
-        decoded.push(u8::try_from(high * 16 + low).ok()?);
-    }
-    String::from_utf8(decoded).ok()
-}
-
 async fn file(path: &Path) -> Response {
     // A fifo or device would block or never end.
     if !path.is_file() {
@@ -173,22 +167,11 @@ async fn listing(asked: &str, directory: &Path) -> Response {
     let mut html = format!("<!doctype html><title>{title}</title><h1>{title}</h1><ul>");
     for name in names {
         let shown = escape(&name);
-        let link = percent_encode(&name);
+        let link = utf8_percent_encode(&name, ESCAPED_IN_LINKS);
         let _infallible = write!(html, "<li><a href=\"./{link}\">{shown}</a>");
     }
     html.push_str("</ul>\n");
     respond(StatusCode::OK, "text/html; charset=utf-8", Body::from(html)).unwrap_or_default()
-}
-
-fn percent_encode(name: &str) -> String {
-    name.bytes().fold(String::new(), |mut encoded, byte| {
-        if byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            let _infallible = write!(encoded, "%{byte:02X}");
-        }
-        encoded
-    })
 }
 
 fn escape(text: &str) -> String {

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use allotment_proto::allot;
+use allotment_types::ExponentialBackoff;
 use allotment_types::Timestamp;
 use bytes::Bytes;
 use prost::Message as _;
@@ -26,9 +27,9 @@ use tracing::{debug, warn};
 use crate::clock::Clock;
 use crate::store::{Entry, Expected, Store, StoreError, StoreOp, WatchEvent};
 
-/// The first pause after a master could not be asked; doubles up to [`RETRY_MAX`].
-const RETRY_FIRST: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(1);
+/// The delays between attempts to reach a master.
+const RETRY: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// How often a leader on this machine is looked at: its death is known long before its lease ends.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long one who gave leadership up lets the others come first.
@@ -317,7 +318,7 @@ impl Contest {
 
     /// Competes until this process leads, or is to leave.
     async fn compete(&self, orders: &mut Orders) -> Result<Held, Leaving> {
-        let mut retry = RETRY_FIRST;
+        let mut retry = RETRY.first;
         loop {
             let attempt = tokio::select! {
                 attempt = self.attempt() => attempt,
@@ -333,7 +334,7 @@ impl Contest {
                 Attempt::Won(held) => return Ok(held),
                 Attempt::Again => {}
                 Attempt::Taken(leader) => {
-                    retry = RETRY_FIRST;
+                    retry = RETRY.first;
                     self.follow(&leader);
                     let problem = tokio::select! {
                         problem = self.until_gone(&leader) => problem,
@@ -350,7 +351,7 @@ impl Contest {
                         self.publish(LeaderState::Unknown(error.to_string()));
                     }
                     pause(retry, orders).await?;
-                    retry = (retry * 2).min(RETRY_MAX);
+                    retry = RETRY.after(retry);
                 }
                 Attempt::InvalidRecord => {
                     let (namespace, key) = (self.store.namespace(), &self.terms.key);
@@ -358,7 +359,7 @@ impl Contest {
                         "the key {key:?} in the masters' store is not a valid leader record; \
                          delete it with `allot store rm {namespace} {key}`"
                     )));
-                    pause(RETRY_MAX, orders).await?;
+                    pause(RETRY.max, orders).await?;
                 }
             }
         }
@@ -501,7 +502,7 @@ impl Contest {
                 Err(error) => {
                     debug!(%error, "the lease was not renewed");
                     problem = error.to_string();
-                    held.renew_at = self.clock.now() + RETRY_FIRST;
+                    held.renew_at = self.clock.now() + RETRY.first;
                 }
             }
         }
@@ -523,7 +524,7 @@ impl Contest {
             Ok(Ok(None)) => return Err("the lease expired on the masters".to_owned()),
             Ok(Err(_)) | Err(_) => {}
         }
-        held.renew_at = self.clock.now() + RETRY_FIRST;
+        held.renew_at = self.clock.now() + RETRY.first;
         Ok(())
     }
 

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use allotment_types::ExponentialBackoff;
 use allotment_types::{AgentId, TaskId, Timestamp};
 
 /// How many launches that were not heard of yet are remembered; beyond it they are left to the
@@ -83,7 +84,7 @@ impl Launched {
     pub(crate) fn ask_again(&mut self, now: Timestamp) -> Vec<(TaskId, Option<AgentId>)> {
         match self.again {
             Some((at, pause)) if at <= now => {
-                let pause = (pause * 2).min(ASK_AGAIN_MAX);
+                let pause = ExponentialBackoff::new(ASK_AGAIN_MIN, ASK_AGAIN_MAX).after(pause);
                 self.again = Some((now + pause, pause));
                 self.doubted()
             }

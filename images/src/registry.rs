@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use allotment_types::ExponentialBackoff;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -266,7 +267,7 @@ impl Client {
                     return Err(self.unreachable(name, why));
                 }
             };
-            let pause = PAUSE * 2_u32.pow(n_rounds);
+            let pause = ExponentialBackoff::new(PAUSE, Duration::MAX).delay(n_rounds);
             let wait = outage.retry_after.unwrap_or(pause);
             waited = waited.saturating_add(wait);
             n_rounds += 1;

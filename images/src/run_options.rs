@@ -9,6 +9,8 @@ mod publish;
 
 use std::net::IpAddr;
 
+use allotment_types::resources;
+
 use crate::capabilities::Capabilities;
 pub use ignored::Ignored;
 use mounts::tmpfs;
@@ -408,23 +410,8 @@ fn ulimit(value: &str) -> Result<(String, u64, u64), String> {
 
 /// `64m` or `1.5GiB`, as Docker reads sizes.
 fn size(value: &str) -> Result<u64, String> {
-    let lower = value.to_ascii_lowercase();
-    let digits = lower.trim_end_matches(|c: char| c.is_ascii_alphabetic() || c == ' ');
-    let shift = match lower.get(digits.len()..).unwrap_or_default().trim() {
-        "" | "b" => Some(0),
-        "k" | "kb" | "kib" => Some(10),
-        "m" | "mb" | "mib" => Some(20),
-        "g" | "gb" | "gib" => Some(30),
-        "t" | "tb" | "tib" => Some(40),
-        _ => None,
-    };
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let bytes = || {
-        let scaled: u128 = format!("{whole}{fraction}").parse().ok()?;
-        let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
-        u64::try_from(scaled.checked_mul(1 << shift?)? / scale).ok()
-    };
-    bytes().ok_or_else(|| "it is not a size such as 64m".to_owned())
+    let bytes = resources::bytes(value).or_else(|| resources::bytes(&format!("{value}b")));
+    bytes.ok_or_else(|| "it is not a size such as 64m".to_owned())
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@
 //! What a part decides with them is left to that part.
 
 pub mod attribute;
+mod backoff;
 pub mod effects;
 pub mod id;
 pub mod lock;
@@ -20,10 +21,12 @@ pub mod random;
 pub mod resources;
 pub mod role;
 mod serialization;
+pub mod shell;
 pub mod text;
 pub mod time;
 
 pub use attribute::{Attribute, AttributeValue, DomainError, FaultDomain};
+pub use backoff::ExponentialBackoff;
 pub use effects::Effects;
 pub use id::{AgentId, ExecutorId, FrameworkId, IdError, OfferId, TaskId};
 pub use lock::lock_soon;

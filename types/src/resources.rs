@@ -26,7 +26,7 @@ pub use fixed::{AmountError, Fixed};
 pub use lot::{Disk, DiskSource, Lot, LotInfo, PersistentVolume, Reservation, ReservationKind};
 pub use name::Name;
 pub use ranges::Ranges;
-pub use size::bytes;
+pub use size::{SizeSyntax, bytes};
 pub use text::ParseError;
 pub use value::Value;
 

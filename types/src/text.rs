@@ -141,9 +141,34 @@ fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextErro
     }
 }
 
+/// Decodes escapes such as `%41`. Returns `None` for a malformed escape or invalid UTF-8.
+pub fn percent_decode(text: &str) -> Option<String> {
+    let is_escape = |rest: &str| {
+        rest.get(..2)
+            .is_some_and(|hex| hex.bytes().all(|b| b.is_ascii_hexdigit()))
+    };
+    if !text.split('%').skip(1).all(is_escape) {
+        return None;
+    }
+    Some(
+        percent_encoding::percent_decode_str(text)
+            .decode_utf8()
+            .ok()?
+            .into_owned(),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn percent_decoding_rejects_malformed_escapes() {
+        assert_eq!(percent_decode("a%20%C3%A9%25").unwrap(), "a é%");
+        for text in ["100%", "%4", "%zz", "%+1", "%ff", "%é"] {
+            assert_eq!(percent_decode(text), None, "{text}");
+        }
+    }
 
     const CLEAN: &str = "{\n  \"id\": \"/café\"\n}\n";
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use allotment_proto::allot::Attempt;
+use allotment_types::ExponentialBackoff;
 use allotment_types::Timestamp;
 
 use super::random::Random;
@@ -174,11 +175,9 @@ impl Session {
             let others = settings.n_masters.saturating_sub(1).max(1);
             self.passed_over = random.next_u64() % others as u64;
         }
-        let doubled = settings
-            .reconnect_min
-            .saturating_mul(1 << self.n_failures.min(16));
+        let backoff = ExponentialBackoff::new(settings.reconnect_min, settings.reconnect_max);
+        let wait = random.jittered(backoff.delay(self.n_failures));
         self.n_failures = self.n_failures.saturating_add(1);
-        let wait = random.jittered(doubled.min(settings.reconnect_max));
         self.state = State::Waiting { until: now + wait };
     }
 

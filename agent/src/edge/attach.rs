@@ -6,11 +6,12 @@
 use std::time::Duration;
 
 use allotment_proto::allot::SandboxChunk;
+use allotment_types::ExponentialBackoff;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use super::exec::{ExecService, refused};
-use super::follow::{Pace, Position, Reader};
+use super::follow::{Position, Reader};
 use super::query::{Beside, Query};
 use crate::containerizer::supervisor::exec::SessionInput;
 use crate::core::Attachable;
@@ -18,7 +19,8 @@ use crate::core::Attachable;
 /// Chunks that may wait for a slow watcher.
 const CHUNKS_WAITING: usize = 4;
 /// How late at most something typed is seen: soon enough for people.
-const PACE: Pace = (Duration::from_millis(5), Duration::from_millis(20));
+const PACE: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_millis(5), Duration::from_millis(20));
 
 /// From when on somebody sees what a task says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

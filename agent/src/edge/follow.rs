@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use allotment_proto::allot::SandboxChunk;
+use allotment_types::ExponentialBackoff;
 use allotment_types::{FrameworkId, TaskId};
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::sync::{mpsc, oneshot};
@@ -22,10 +23,9 @@ use super::files::{Files, open_file};
 use super::query::Query;
 
 const CHUNK_LEN: usize = 64 * 1024;
-/// How soon and how late a growing file is looked at again.
-pub(super) type Pace = (Duration, Duration);
 /// For those who do not type.
-pub(super) const POLL: Pace = (Duration::from_millis(5), Duration::from_millis(200));
+pub(super) const POLL: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_millis(5), Duration::from_millis(200));
 /// The most files that are put aside, as bounds allow (`core/logs.rs`).
 const ASIDE_MAX: u32 = 1000;
 
@@ -47,7 +47,7 @@ pub(super) struct Reader {
     /// Bytes to read.
     pub(super) left: u64,
     pub(super) follow: bool,
-    pub(super) pace: Pace,
+    pub(super) pace: ExponentialBackoff,
 }
 
 /// A file that is being read.
@@ -89,14 +89,14 @@ pub(super) fn number(metadata: &Metadata) -> u64 {
 impl Reader {
     /// Opens the file; a follower of a live task waits for it to appear.
     pub(super) async fn open(&self, from: Position) -> Result<Opened, Status> {
-        let mut wait = self.pace.0;
+        let mut wait = self.pace.first;
         loop {
             // Asked first: a file that is missing after the end will not come.
             let live = self.follow && self.is_live().await;
             match self.try_open(from).await {
                 Err(status) if live && status.code() == Code::NotFound => {
                     tokio::time::sleep(wait).await;
-                    wait = (wait * 2).min(self.pace.1);
+                    wait = self.pace.after(wait);
                 }
                 other => return other,
             }
@@ -145,7 +145,7 @@ impl Reader {
         chunks: &mpsc::Sender<Result<SandboxChunk, Status>>,
     ) -> Result<(), Status> {
         let mut ended = self.follow.then(|| self.when_ended());
-        let mut wait = self.pace.0;
+        let mut wait = self.pace.first;
         loop {
             // Whether the task had ended before the file was read to its end.
             let over = match &mut ended {
@@ -160,7 +160,7 @@ impl Reader {
                     return Ok(());
                 }
                 if opened.offset > before {
-                    wait = self.pace.0;
+                    wait = self.pace.first;
                 }
                 if !self.follow || self.left == 0 {
                     break;
@@ -184,7 +184,7 @@ impl Reader {
                 tokio::select! {
                     _ = &mut *ended => {}
                     () = chunks.closed() => return Ok(()),
-                    () = tokio::time::sleep(wait) => wait = (wait * 2).min(self.pace.1),
+                    () = tokio::time::sleep(wait) => wait = self.pace.after(wait),
                 }
             }
         }

@@ -11,6 +11,7 @@ use allotment_proto::allot::agent_message::Message as Said;
 use allotment_proto::allot::master_message::Message as Heard;
 use allotment_proto::mesos::{TaskState, task_status};
 use allotment_proto::{allot, convert, mesos};
+use allotment_types::ExponentialBackoff;
 use allotment_types::Resources;
 use bytes::Bytes;
 use tokio::task::JoinSet;
@@ -166,7 +167,7 @@ impl Agent {
             }
             // However it ended: on to the next one.
             let _ = self.session(&place, has_standby.then_some(&line)).await;
-            let back_off = BACK_OFF * 2_u32.pow(self.n_failures.min(6));
+            let back_off = ExponentialBackoff::new(BACK_OFF, BACK_OFF * 64).delay(self.n_failures);
             self.n_failures += 1;
             tokio::time::sleep(back_off.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use allotment_types::shell;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
@@ -172,14 +173,7 @@ fn refusal(reply: &Reply) -> Option<String> {
 fn typed(mut args: impl Iterator<Item = String>) -> String {
     let program = args.next().unwrap_or_default();
     let program = program.rsplit('/').next().unwrap_or_default().to_owned();
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/-._:=,+@%".contains(c);
-    let quoted = args.map(|arg| {
-        if !arg.is_empty() && arg.chars().all(plain) {
-            arg
-        } else {
-            format!("'{}'", arg.replace('\'', r"'\''"))
-        }
-    });
+    let quoted = args.map(|arg| shell::quote_if_needed(&arg));
     let words: Vec<String> = std::iter::once(program).chain(quoted).collect();
     words.join(" ")
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use allotment_agent::{Attributes, EphemeralDir, Lifecycle};
 use allotment_proto::pools;
+use allotment_types::ExponentialBackoff;
 use tokio::time::Instant;
 
 use super::{Common, duration, usage};
@@ -12,7 +13,8 @@ use crate::credentials::Joined;
 use crate::signals;
 
 /// The first and the longest pause between attempts to enroll.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
+const RETRY: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// The parts of `allotment_client::enroll`'s errors that mean no leader has seen the token.
 const NO_LEADER: [&str; 4] = [
     "cannot reach master",
@@ -108,7 +110,7 @@ async fn retry<F: Future<Output = anyhow::Result<Joined>>>(
     attempt: impl Fn() -> F,
     patience: Duration,
 ) -> anyhow::Result<Joined> {
-    let (start, mut pause) = (Instant::now(), PAUSES.0);
+    let (start, mut pause) = (Instant::now(), RETRY.first);
     loop {
         let error = match attempt().await {
             Err(error)
@@ -125,7 +127,7 @@ async fn retry<F: Future<Output = anyhow::Result<Joined>>>(
         };
         tracing::warn!(%error, "cannot join the cluster; retrying");
         tokio::time::sleep(pause.min(left)).await;
-        pause = (pause * 2).min(PAUSES.1);
+        pause = RETRY.after(pause);
     }
 }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use allotment_types::ExponentialBackoff;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -27,8 +28,8 @@ const LOCK_RETRY: Duration = Duration::from_millis(200);
 /// How long a process with a locked storage lets others go first after it stepped down.
 const LOCK_COURTESY: Duration = Duration::from_secs(1);
 /// The first and the longest pause before the state is loaded again after it could not be written.
-const RELOAD_FIRST: Duration = Duration::from_millis(500);
-const RELOAD_MAX: Duration = Duration::from_secs(30);
+const RELOAD: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_millis(500), Duration::from_secs(30));
 /// After a term has lasted this long, an earlier failure to write counts as over.
 const STABLE_AFTER: Duration = Duration::from_secs(5);
 
@@ -65,7 +66,7 @@ async fn take_part<S: Service>(
     let is_locked = S::Storage::IS_LOCKED;
     // A standby must not touch a locked storage, so it first hears who leads.
     let mut retry = is_locked.then_some(VERDICT_TIMEOUT);
-    let (mut is_unwritable, mut reload_pause) = (false, RELOAD_FIRST);
+    let (mut is_unwritable, mut reload_pause) = (false, RELOAD.first);
     loop {
         tokio::select! {
             _ = election.changed() => {}
@@ -84,7 +85,7 @@ async fn take_part<S: Service>(
             LeaderState::Unknown(reason) if !is_locked => {
                 process.set_obstacle(election.is_stuck().then(|| reason.clone()));
                 process.set_blocked(&reason);
-                (is_unwritable, reload_pause) = (false, RELOAD_FIRST);
+                (is_unwritable, reload_pause) = (false, RELOAD.first);
             }
             LeaderState::Leads | LeaderState::Unknown(_) => {
                 if !std::mem::take(&mut is_unwritable) {
@@ -102,8 +103,8 @@ async fn take_part<S: Service>(
                     }
                     End::Unwritable(limit) => {
                         reload_pause = match process.obstacle() {
-                            Some(_) => (reload_pause * 2).min(RELOAD_MAX),
-                            None => RELOAD_FIRST,
+                            Some(_) => RELOAD.after(reload_pause),
+                            None => RELOAD.first,
                         };
                         report_unwritable(process, &limit, reload_pause);
                         (is_unwritable, retry) = (true, Some(reload_pause));

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use allotment_types::ExponentialBackoff;
 use allotment_types::{AgentId, TaskId, Timestamp};
 
 use super::calls::SchedulingCall;
@@ -163,7 +164,7 @@ impl Reconciler {
     /// Repeats the questions and kills that are overdue.
     pub(super) fn repeat(&mut self, now: Timestamp, calls: &mut Vec<SchedulingCall>) {
         if self.ask_at.is_some_and(|at| at <= now) {
-            self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+            self.pause = ExponentialBackoff::new(PAUSE_MIN, PAUSE_MAX).after(self.pause);
             let mut overdue = Vec::new();
             for (id, task) in &mut self.unconfirmed {
                 if task.ask_at <= now {

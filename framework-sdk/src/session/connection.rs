@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use allotment_proto::{allot, scheduler};
+use allotment_types::ExponentialBackoff;
 use allotment_types::Timestamp;
 
 use super::{BACKOFF_MAX, BACKOFF_MIN, Effect, HEARTBEATS_MISSED_MAX, SUBSCRIBE_TIMEOUT, Session};
 use crate::api::Event;
 use crate::wire;
+
+const RECONNECT: ExponentialBackoff = ExponentialBackoff::new(BACKOFF_MIN, BACKOFF_MAX);
 
 /// For each of these that a subscription lived, one that broke before is forgiven: a cluster whose
 /// leader changes every few seconds is no reason to stay away from it, a master that drops every
@@ -130,18 +133,18 @@ impl Session {
                 self.told.clear();
                 // The same master first: a broken stream is no reason to suspect it. A fleet of
                 // frameworks must not come back in the same instant.
-                let pause = BACKOFF_MIN * 2u32.saturating_pow(self.broken.min(16));
+                let pause = RECONNECT.delay(self.broken);
                 self.broken = self.broken.saturating_add(1);
-                now + self.spread(pause.min(BACKOFF_MAX))
+                now + self.spread(pause)
             }
             Link::Waiting { .. } | Link::Subscribing { .. } | Link::Ended => {
                 self.failures = self.failures.saturating_add(1);
                 self.master = (self.master + 1) % self.masters.len().max(1);
                 let masters = u32::try_from(self.masters.len().max(1)).unwrap_or(1);
                 if self.failures.is_multiple_of(masters) {
-                    let rounds = (self.failures / masters).saturating_sub(1).min(16);
-                    let pause = BACKOFF_MIN * 2u32.saturating_pow(rounds);
-                    now + self.spread(pause.min(BACKOFF_MAX))
+                    let rounds = (self.failures / masters).saturating_sub(1);
+                    let pause = RECONNECT.delay(rounds);
+                    now + self.spread(pause)
                 } else {
                     now
                 }

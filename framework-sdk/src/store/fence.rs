@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use allotment_types::ExponentialBackoff;
 use tracing::warn;
 
 use super::limits::wire_len;
@@ -22,8 +23,8 @@ pub const LEADER: &str = "leader";
 /// One commit stays well below the largest message.
 pub const COMMIT_LEN_MAX: usize = 8 * 1024 * 1024;
 
-const RETRY_FIRST: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(2);
+const RETRY: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
 /// Why nothing more can be made durable by this process.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +57,7 @@ impl Fence {
         on_wait: impl Fn(&str),
     ) -> Result<(Self, Vec<(String, Vec<u8>)>), FenceError> {
         let process = uuid::Uuid::new_v4().to_string();
-        let mut pause = RETRY_FIRST;
+        let mut pause = RETRY.first;
         loop {
             let attempt = take_over(&store, &process).await;
             match attempt {
@@ -75,7 +76,7 @@ impl Fence {
                 Err(error) => return Err(FenceError::Store(error)),
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            pause = RETRY.after(pause);
         }
     }
 
@@ -114,7 +115,7 @@ impl Fence {
         let mine = epoch(&self.process, self.count);
         let mut ops = ops;
         ops.push(StoreOp::put(EPOCH, mine.clone()));
-        let mut pause = RETRY_FIRST;
+        let mut pause = RETRY.first;
         loop {
             if let Some(last) = ops.last_mut() {
                 last.expected = Expected::Version(self.version);
@@ -148,7 +149,7 @@ impl Fence {
                 Err(error) => return Err(FenceError::Store(error)),
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            pause = RETRY.after(pause);
         }
     }
 

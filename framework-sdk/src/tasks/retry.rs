@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use allotment_types::ExponentialBackoff;
 use serde::{Deserialize, Serialize};
 
 /// How often, and how soon, a task runs again.
@@ -85,8 +86,7 @@ impl RetryPolicy {
 
     /// The delay after `streak` short attempts in a row, counted from 1.
     pub(super) fn delay(&self, streak: u32) -> Duration {
-        let factor = 2_u32.saturating_pow(streak.saturating_sub(1));
-        (self.initial_delay.saturating_mul(factor)).min(self.max_delay)
+        ExponentialBackoff::new(self.initial_delay, self.max_delay).delay(streak.saturating_sub(1))
     }
 }
 

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use allotment_types::ExponentialBackoff;
 use allotment_types::{TaskId, Timestamp};
 use bytes::Bytes;
 
 use crate::api::Update;
 
-/// The first pause before an agent repeats an update, as in Mesos.
-const AGAIN_MIN: Duration = Duration::from_secs(10);
-/// The longest.
-const AGAIN_MAX: Duration = Duration::from_secs(600);
+/// The delays before an agent resends an unacknowledged update, as in Mesos.
+const RESEND: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_secs(10), Duration::from_secs(600));
 
 #[derive(Debug)]
 struct Waiting {
@@ -33,8 +33,8 @@ impl Updates {
     pub(super) fn add(&mut self, now: Timestamp, uuid: Bytes, update: &Update) {
         let waiting = Waiting {
             update: update.clone(),
-            again_at: now + AGAIN_MIN,
-            pause: AGAIN_MIN,
+            again_at: now + RESEND.first,
+            pause: RESEND.first,
             is_repeated: false,
         };
         self.waiting.insert(uuid, waiting);
@@ -70,7 +70,7 @@ impl Updates {
         for waiting in self.waiting.values_mut() {
             let is_first = seen.insert(waiting.update.task.clone());
             if is_first && (all || waiting.again_at <= now) {
-                waiting.pause = (waiting.pause * 2).min(AGAIN_MAX);
+                waiting.pause = RESEND.after(waiting.pause);
                 waiting.again_at = now + waiting.pause;
                 waiting.is_repeated = true;
                 told.push(waiting.update.clone());

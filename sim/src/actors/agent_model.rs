@@ -10,6 +10,7 @@ use std::time::Duration;
 use allotment_proto::allot::{AgentMessage, MasterMessage, agent_message, master_message};
 use allotment_proto::mesos::{TaskState, task_status};
 use allotment_proto::{allot, convert, mesos};
+use allotment_types::ExponentialBackoff;
 use allotment_types::{AgentId, FrameworkId, Resources, TaskId, Timestamp};
 use bytes::Bytes;
 use fastrand::Rng;
@@ -18,7 +19,8 @@ use super::agent::{Act, Key};
 
 /// How long until an unacknowledged update is sent again, the first time and at most (Mesos:
 /// 10 s doubling to 10 min).
-const RETRY: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
+const RETRY: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_secs(10), Duration::from_secs(600));
 
 /// Between two attempts to reach the master.
 const RECONNECT: Duration = Duration::from_secs(1);
@@ -367,7 +369,7 @@ impl Machine {
         task.updates.push_back(Update {
             status,
             retry_at: Timestamp::MAX,
-            pause: RETRY.0,
+            pause: RETRY.first,
         });
         let alone = task.updates.len() == 1;
         acts.push(Act::Updated {
@@ -392,7 +394,7 @@ impl Machine {
         };
         self.alarms.remove(&(update.retry_at, key.clone()));
         update.retry_at = now + update.pause;
-        update.pause = (update.pause * 2).min(RETRY.1);
+        update.pause = RETRY.after(update.pause);
         self.alarms.insert((update.retry_at, key.clone()));
         acts.push(send(agent_message::Message::Update(allot::StatusUpdate {
             framework_id: (&key.0).into(),

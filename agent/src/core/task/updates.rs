@@ -9,6 +9,7 @@ use allotment_proto::mesos::task_status::{Reason, Source};
 use allotment_proto::mesos::{self, TaskState, TaskStatus};
 use allotment_proto::network::SERVICE;
 use allotment_proto::{allot, convert, details};
+use allotment_types::ExponentialBackoff;
 use allotment_types::Timestamp;
 
 use super::super::Effect;
@@ -16,8 +17,8 @@ use super::super::check::Checker;
 use super::super::random::Random;
 use super::{Host, Phase, Task};
 
-const RETRY_MIN: Duration = Duration::from_secs(10);
-const RETRY_MAX: Duration = Duration::from_secs(600);
+const RETRY: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_secs(10), Duration::from_secs(600));
 
 /// When the front of the queue was sent.
 #[derive(Debug)]
@@ -215,9 +216,10 @@ impl Task {
                 status: status.clone(),
                 latest_state: self.state.into(),
             };
-            let interval = self.in_flight.as_ref().map_or(RETRY_MIN, |flight| {
-                flight.interval.saturating_mul(2).min(RETRY_MAX)
-            });
+            let interval = self
+                .in_flight
+                .as_ref()
+                .map_or(RETRY.first, |flight| RETRY.after(flight.interval));
             self.in_flight = Some(InFlight {
                 retry_at: now + interval,
                 interval,

@@ -2,6 +2,7 @@
 //! (`plugins.sh`) calls it before and after.
 
 use allotment_proto::allot::JobSpec;
+use allotment_types::shell;
 
 use super::launch::{Program, base_name};
 
@@ -32,9 +33,7 @@ pub(super) fn fetcher<'a>(spec: &'a JobSpec, url: &str) -> Option<&'a str> {
 }
 
 fn line(function: &str, words: &[&str]) -> String {
-    let words = words
-        .iter()
-        .map(|word| format!(" '{}'", word.replace('\'', r"'\''")));
+    let words = words.iter().map(|word| format!(" {}", shell::quote(word)));
     format!("{function}{}\n", words.collect::<String>())
 }
 

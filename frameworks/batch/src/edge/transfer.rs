@@ -12,6 +12,7 @@ use allotment_framework_sdk::Cluster;
 use allotment_framework_sdk::runtime::Handle;
 use allotment_framework_sdk::sandbox::{SandboxEntry, Sandboxes, SandboxesError, Window};
 use allotment_proto::output_files;
+use allotment_types::ExponentialBackoff;
 use allotment_types::{FrameworkId, TaskId};
 use futures_util::StreamExt as _;
 use tokio::sync::Semaphore;
@@ -27,8 +28,12 @@ const PARALLEL: usize = 16;
 /// How often a file is read on from where it broke off, with growing pauses of 0.1 s to 1.6 s,
 /// before the whole run is tried again.
 const ATTEMPTS: u32 = 6;
-/// The longest pause before a run is tried again.
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+/// The delays between attempts to transfer a run's output.
+const RUN_RETRY: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_millis(200), Duration::from_secs(15));
+/// The delays between attempts to resume reading a file.
+const FILE_RETRY: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_millis(100), Duration::from_millis(1600));
 /// How long an agent may be out of reach. One that the master hears will not be reached any more:
 /// its address is wrong, or a firewall is between them. One that the master does not hear is lost.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -127,7 +132,7 @@ async fn patiently(
     agents: &Agents,
     slots: &Semaphore,
 ) -> Result<(), TransferProblem> {
-    let mut pause = Duration::from_millis(200);
+    let mut pause = RUN_RETRY.first;
     let mut waited = Duration::ZERO;
     loop {
         let tried = match slots.acquire().await {
@@ -165,7 +170,7 @@ async fn patiently(
         }
         tokio::time::sleep(pause).await;
         waited += pause;
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = RUN_RETRY.after(pause);
     }
 }
 
@@ -441,7 +446,7 @@ impl Sandbox<'_> {
     ) -> Result<(), Trouble> {
         let Transfer { agent, task, .. } = self.order;
         let mut offset = 0;
-        let mut pause = Duration::from_millis(100);
+        let mut pause = FILE_RETRY.first;
         let mut attempt = 1;
         loop {
             let window = Window {
@@ -472,7 +477,7 @@ impl Sandbox<'_> {
             match error {
                 SandboxesError::Away(_) if attempt < ATTEMPTS => {
                     tokio::time::sleep(pause).await;
-                    pause *= 2;
+                    pause = FILE_RETRY.after(pause);
                     attempt += 1;
                 }
                 // The job did away with its own output, or the whole sandbox is gone.

@@ -2,6 +2,7 @@
 
 use allotment_classads::Expression;
 use allotment_proto::allot::FileTransfer;
+use allotment_types::resources::SizeSyntax;
 
 use super::arith;
 use super::lines::shorten;
@@ -103,7 +104,6 @@ pub(super) fn cpus(value: &str) -> Result<u64, String> {
 /// A size in units of `unit` KiB, rounded up.
 fn size(value: &str, unit: u64, least: f64) -> Result<u64, String> {
     const SIZE_MAX: f64 = 1e12;
-    let trimmed = value.trim();
     let bad = || {
         format!(
             "{:?} is not a valid size; write a number and K, M, G or T, for example 512 MB, or \
@@ -111,22 +111,12 @@ fn size(value: &str, unit: u64, least: f64) -> Result<u64, String> {
             shorten(value)
         )
     };
-    let digits = trimmed
-        .rfind(|c: char| !c.is_ascii_alphabetic())
-        .map_or(0, |at| at + 1);
-    let (number, suffix) = trimmed.split_at_checked(digits).unwrap_or((trimmed, ""));
-    let kib = match suffix.to_ascii_lowercase().as_str() {
-        "" => unit,
-        "k" | "kb" => 1,
-        "m" | "mb" => 1024,
-        "g" | "gb" => 1024 * 1024,
-        "t" | "tb" => 1024 * 1024 * 1024,
-        _ => return Err(bad()),
-    };
+    #[expect(clippy::cast_precision_loss, reason = "a power of two")]
+    let unit = unit as f64 * 1024.0;
+    let (number, given_unit) = SizeSyntax::Condor.split(value, unit).ok_or_else(bad)?;
     let number = arith::evaluate(number).map(arith::Number::as_f64);
     let number = number.ok_or_else(bad)?;
-    #[expect(clippy::cast_precision_loss, reason = "powers of two")]
-    let size = (number * kib as f64 / unit as f64).ceil();
+    let size = (number * given_unit / unit).ceil();
     if number < 0.0 || !(least..=SIZE_MAX).contains(&size) {
         return Err(format!(
             "{:?} is out of range; use more than 0 and less than an exabyte",

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use allotment_framework_sdk::types::ExponentialBackoff;
 use allotment_framework_sdk::{AgentId, Timestamp};
 
 use super::pod::{Run, Uid};
@@ -12,8 +13,8 @@ use crate::spec::group::{self, Placed};
 use crate::spec::{spec_of, support, text};
 
 /// The wait after a launch that failed before any container ran. It doubles up to the maximum.
-const RELAUNCH_DELAY: Duration = Duration::from_millis(250);
-const RELAUNCH_DELAY_MAX: Duration = Duration::from_secs(300);
+const RELAUNCH: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_millis(250), Duration::from_secs(300));
 
 impl Core {
     pub(super) fn sync_pod(&mut self, uid: &Uid) {
@@ -62,7 +63,7 @@ impl Core {
             return Ok(false);
         };
         let Some(role) = self.roles.get(state.namespace()) else {
-            self.schedule(self.now + RELAUNCH_DELAY, Work::Pod(uid.clone()));
+            self.schedule(self.now + RELAUNCH.first, Work::Pod(uid.clone()));
             return Ok(false);
         };
         state.role = Some(role.clone()?);
@@ -177,9 +178,9 @@ impl Core {
         let Some(state) = self.pods.get_mut(uid) else {
             return;
         };
-        let delay = RELAUNCH_DELAY * 2_u32.pow(state.failed_launches.min(16));
+        let delay = RELAUNCH.delay(state.failed_launches);
         state.failed_launches += 1;
-        state.run = Run::Unlaunched(self.now + delay.min(RELAUNCH_DELAY_MAX));
+        state.run = Run::Unlaunched(self.now + delay);
         state.launch_error = state
             .disruption
             .take()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use allotment_framework_sdk::types::resources::SizeSyntax;
 use allotment_framework_sdk::{Fixed, Name, Ranges, Resources};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -17,24 +18,9 @@ const DEFAULT_MEM: Fixed = Fixed::units(32);
 
 /// A quantity in its base unit. The API server has validated it.
 pub(crate) fn number(quantity: &Quantity) -> f64 {
-    let digits = quantity.0.trim_end_matches(char::is_alphabetic);
-    let suffix = &quantity.0[digits.len()..];
-    let power = |suffixes: [&str; 6]| {
-        (1..)
-            .zip(suffixes)
-            .find(|(_, it)| *it == suffix)
-            .map(|it| it.0)
-    };
-    let factor = match suffix {
-        "m" => 1e-3,
-        "u" => 1e-6,
-        "n" => 1e-9,
-        _ => power(["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"])
-            .map(|n| 1024_f64.powi(n))
-            .or_else(|| power(["k", "M", "G", "T", "P", "E"]).map(|n| 1000_f64.powi(n)))
-            .unwrap_or(1.0),
-    };
-    digits.parse::<f64>().map_or(0.0, |value| value * factor)
+    SizeSyntax::Kubernetes
+        .parse(&quantity.0, 1.0)
+        .unwrap_or(0.0)
 }
 
 /// Rounds up, but not for the error of a decimal fraction.

@@ -6,6 +6,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, symlink};
 use std::path::Path;
 use std::process::Command;
 
+use allotment_types::shell::quote;
 use anyhow::{Context as _, ensure};
 use serde::Deserialize;
 
@@ -133,7 +134,7 @@ impl<'a> HtCondor<'a> {
         let mut script = "#!/bin/sh\nexec 2>&1\ndir=$PWD\n".to_owned();
         let mut binary_mib = None;
         if let Some(allot) = self.options.path("allot")? {
-            script += &script::agent(self.options, &script::quote(allot), machine)?;
+            script += &script::agent(self.options, &quote(allot), machine)?;
         } else {
             let allot = &self.request.allot;
             let size = fs::metadata(allot).map(|binary| binary.len());

@@ -4,6 +4,7 @@
 
 use std::fmt::Write as _;
 
+use allotment_types::shell::quote;
 use anyhow::{Context as _, bail, ensure};
 
 use crate::client;
@@ -14,11 +15,6 @@ use crate::options::Options;
 const MARGIN_SECS: u64 = 300;
 /// The prefix of the agent's last lines on a cloud instance's console.
 const CONSOLE_PREFIX: &str = "allot-agent: ";
-
-/// One shell word.
-pub(crate) fn quote(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
 
 /// The time limit to request from the site, in seconds.
 pub(crate) fn time_limit(machine: &Machine) -> Option<u64> {

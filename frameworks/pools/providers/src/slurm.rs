@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use allotment_types::shell::quote;
 use anyhow::{Context as _, ensure};
 
 use crate::contract::{Listed, Machine, POLL_INTERVAL, Request, poll_interval};
@@ -124,7 +125,7 @@ impl<'a> Slurm<'a> {
 
     fn script(&self, machine: &Machine) -> anyhow::Result<String> {
         let own = self.request.allot.to_string_lossy();
-        let allot = script::quote(self.options.path("allot")?.unwrap_or(&own));
+        let allot = quote(self.options.path("allot")?.unwrap_or(&own));
         // The shell stays, to clean up after the agent. With `proctrack/cgroup` only the shell gets
         // Slurm's signal, which interrupts `wait`.
         Ok(format!(

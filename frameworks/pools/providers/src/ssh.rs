@@ -5,12 +5,13 @@
 use std::process::Command;
 use std::time::Duration;
 
+use allotment_types::shell::quote;
 use anyhow::{Context as _, anyhow, bail, ensure};
 
 use crate::contract::{Listed, Machine, Request, State};
 use crate::options::Options;
 use crate::records::{Record, Records, TAIL_BYTES};
-use crate::script::{self, quote};
+use crate::script;
 use crate::{Provider, client};
 
 const OPTIONS: [&str; 8] = [

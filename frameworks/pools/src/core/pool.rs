@@ -6,6 +6,7 @@ use std::time::Duration;
 use allotment_framework_sdk::proto::attributes::Attributes;
 use allotment_framework_sdk::proto::pools::{ENDS_AT, EPHEMERAL, MACHINE, POOL};
 use allotment_framework_sdk::proto::{allot, convert, mesos};
+use allotment_framework_sdk::types::ExponentialBackoff;
 use allotment_framework_sdk::{Fixed, Name, Resources, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +14,8 @@ use super::machine::{Machine, Phase};
 use super::spec::Spec;
 use super::view::{DemandView, Event};
 
-const BACKOFF_MIN: Duration = Duration::from_secs(2);
-const BACKOFF_MAX: Duration = Duration::from_secs(300);
+const RETRY: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_secs(2), Duration::from_secs(300));
 const EVENTS_MAX: usize = 20;
 /// The disk of a model whose pool declares none, until an agent has shown its own: 1 TiB.
 const ASSUMED_DISK_MIB: u64 = 1 << 20;
@@ -72,7 +73,7 @@ impl Backoff {
         self.error = Some(error.to_owned());
         // Requests that were made together fail together.
         if now >= self.until {
-            self.until = now + (BACKOFF_MIN * (1 << self.n_failures.min(10))).min(BACKOFF_MAX);
+            self.until = now + RETRY.delay(self.n_failures);
             self.n_failures += 1;
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::Timestamp;
 use allotment_framework_sdk::proto::{allot, convert};
+use allotment_framework_sdk::types::ExponentialBackoff;
 
 use super::machine::{Machine, MachineRecord, Phase};
 use super::packing::{self, Amounts, Bin, Packed, Supply, Tier};
@@ -18,9 +19,9 @@ const SETTLING: Duration = Duration::from_secs(3);
 /// An entry that leaves an empty agent unused for this long cannot run there, for a reason that
 /// only its framework knows.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How long its pool then does not grow for it: at first, and at most.
-const BARRED_MIN: Duration = Duration::from_secs(600);
-const BARRED_MAX: Duration = Duration::from_secs(24 * 3600);
+/// How long the pool then does not grow for that demand.
+const BARRED_FOR: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_secs(600), Duration::from_secs(24 * 3600));
 /// A queued request keeps its place this long without demand, which may be about to return.
 const CANCEL_DELAY: Duration = Duration::from_secs(30);
 
@@ -242,7 +243,7 @@ impl Core {
             let bars = self.bars.entry(id_of(entry)).or_default();
             let (n_times, until) = bars.entry(name.clone()).or_default();
             if *until <= now {
-                *until = now + (BARRED_MIN * (1 << (*n_times).min(10))).min(BARRED_MAX);
+                *until = now + BARRED_FOR.delay(*n_times);
                 *n_times += 1;
                 let (framework, until) = (&entry.framework_name, until.utc());
                 pool.log(now, format!("framework {framework} left an agent unused, so the pool does not grow for that work before {until}"));

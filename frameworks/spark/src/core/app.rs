@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use allotment_framework_sdk::types::ExponentialBackoff;
 use allotment_framework_sdk::{AgentId, Role, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -74,7 +75,8 @@ impl Live {
         let (n, until) = self.shunned.entry(agent.clone()).or_default();
         // Executors that started together fail together, and count once.
         if *until <= now {
-            *until = now + Duration::from_secs(1 << (*n).min(6));
+            let backoff = ExponentialBackoff::new(Duration::from_secs(1), Duration::from_secs(64));
+            *until = now + backoff.delay(*n);
             *n += 1;
         }
     }

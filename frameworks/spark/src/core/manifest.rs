@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use allotment_framework_sdk::types::resources::SizeSyntax;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -304,21 +305,9 @@ fn shape(resources: &Value, n_ports: u8, is_relayed: bool) -> Result<Shape, Stri
 /// A quantity of Kubernetes in whole `unit`s, rounded up.
 #[expect(clippy::cast_possible_truncation, reason = "the range is checked")]
 pub(super) fn quantity(text: &str, unit: f64) -> Option<u64> {
-    let number = text.trim_end_matches(char::is_alphabetic);
-    let power = |prefixes: [&'static str; 4]| {
-        (1..)
-            .zip(prefixes)
-            .find(|(_, p)| *p == &text[number.len()..])
-    };
-    let factor = match (power(["Ki", "Mi", "Gi", "Ti"]), power(["k", "M", "G", "T"])) {
-        (Some((n, _)), _) => 1024_f64.powi(n),
-        (_, Some((n, _))) => 1000_f64.powi(n),
-        _ if number == text => 1.0,
-        _ if &text[number.len()..] == "m" => 1e-3,
-        _ => return None,
-    };
+    let amount = SizeSyntax::Kubernetes.parse(text, 1.0)?;
     // Less a hair, or 0.7 cores would be 701 thousandths.
-    let units = (number.parse::<f64>().ok()? * factor / unit - 1e-6).ceil();
+    let units = (amount / unit - 1e-6).ceil();
     (1.0..1e9).contains(&units).then_some(units as u64)
 }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use allotment_framework_sdk::types::resources::SizeSyntax;
+
 use super::context::{Context, is_unknown};
 use super::tree::{Map, Node};
 
@@ -29,20 +31,9 @@ impl Drop for Fields<'_> {
 
 /// MiB, from a number of MiB, TOSCA's `2 GB` or `2 GiB`, or `2g`, which is binary.
 pub(super) fn mib(text: &str) -> Option<f64> {
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let bytes = match unit.trim().to_ascii_lowercase().as_str() {
-        "b" => 1.0,
-        "kb" => 1e3,
-        "mb" => 1e6,
-        "gb" => 1e9,
-        "tb" => 1e12,
-        "k" | "kib" => 1024.0,
-        "" | "m" | "mib" => 1024_f64.powi(2),
-        "g" | "gib" => 1024_f64.powi(3),
-        "t" | "tib" => 1024_f64.powi(4),
-        _ => return None,
-    };
-    Some(number_in(number)? * bytes / 1024_f64.powi(2))
+    const MIB: f64 = 1_048_576.0;
+    let (number, unit) = SizeSyntax::Tosca.split(text, MIB)?;
+    Some(number_in(number)? * unit / MIB)
 }
 
 fn number_in(text: &str) -> Option<f64> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use allotment_proto::allot::RelayRequest;
 use allotment_security::http::{Body, ask};
+use allotment_types::ExponentialBackoff;
 use http::{Uri, header};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -17,7 +18,8 @@ const HEADER: &str = "allot-instance";
 /// A lost first packet is sent again after one second.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The first and the longest pause between the probes of a relayed agent.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
+const RETRY: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_secs(10), Duration::from_secs(600));
 
 #[derive(Debug)]
 pub(super) struct Probe {
@@ -57,13 +59,13 @@ impl Probe {
 
     /// Returns once a probe succeeds, so that one failure does not keep an agent on the relay.
     pub(super) async fn repeat(&self, slots: &Semaphore) {
-        let mut pause = PAUSES.0;
+        let mut pause = RETRY.first;
         loop {
             tokio::time::sleep(pause).await;
             if self.succeeds(slots).await {
                 return;
             }
-            pause = (pause * 2).min(PAUSES.1);
+            pause = RETRY.after(pause);
         }
     }
 

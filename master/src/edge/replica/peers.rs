@@ -17,6 +17,7 @@ use allotment_proto::allot;
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_raft::{Input, wire};
 use allotment_security::{Credentials as Certificates, Kind};
+use allotment_types::ExponentialBackoff;
 use futures_util::stream;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
@@ -33,9 +34,10 @@ use super::frames::{Pieces, cut};
 /// Beyond it messages are dropped, as a network would.
 const QUEUE_MAX: usize = 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_MIN: Duration = Duration::from_millis(50);
-/// Less than an election timeout: one that comes back must hear its leader before it seeks votes.
-const RETRY_MAX: Duration = Duration::from_millis(500);
+/// The maximum is below the election timeout, so that a restarted master receives a message from
+/// the leader before it starts an election.
+const RETRY: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// A peer whose machine is gone is noticed although nothing ends the connection.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
@@ -231,7 +233,7 @@ struct PeerTask {
 
 impl PeerTask {
     async fn run(self, mut messages: mpsc::Receiver<allot::RaftMessage>) {
-        let mut pause = RETRY_MIN;
+        let mut pause = RETRY.first;
         loop {
             let Some(first) = messages.recv().await else {
                 return;
@@ -241,7 +243,7 @@ impl PeerTask {
                 Err((worked, reason)) => {
                     if worked {
                         info!(master = %self.address, %reason, "lost the connection to a master");
-                        pause = RETRY_MIN;
+                        pause = RETRY.first;
                     } else {
                         debug!(master = %self.address, %reason, "no connection to a master");
                     }
@@ -249,7 +251,7 @@ impl PeerTask {
             }
             self.tell(Input::Unreachable(self.id)).await;
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            pause = RETRY.after(pause);
             // What waited is old news.
             while messages.try_recv().is_ok() {}
         }

@@ -10,6 +10,7 @@ mod query;
 
 use std::collections::BTreeSet;
 
+use allotment_types::text::percent_decode;
 use serde_json::{Map, Value};
 
 use crate::core::answer::{Answer, Problems};
@@ -17,7 +18,6 @@ use crate::core::id::AppId;
 use crate::core::json::{self, kind};
 pub use groups::GroupRequest;
 pub use pods::PodRequest;
-use query::percent_decode;
 pub use query::{Embed, GroupEmbed, Query};
 
 /// What is asked.

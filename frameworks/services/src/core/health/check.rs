@@ -2,6 +2,7 @@
 //! container. Agents make them; a plain check tells what it found and judges nothing.
 
 use allotment_proto::mesos::{self, check_info};
+use allotment_types::shell;
 use serde::{Deserialize, Serialize};
 
 use crate::core::ports::Port;
@@ -144,9 +145,7 @@ impl Program {
 
 /// Words that a shell takes as they are.
 pub(in crate::core) fn quoted(words: &[String]) -> String {
-    let words = words
-        .iter()
-        .map(|word| format!("'{}'", word.replace('\'', r"'\''")));
+    let words = words.iter().map(|word| shell::quote(word));
     words.collect::<Vec<_>>().join(" ")
 }
 

@@ -1,5 +1,7 @@
 //! Query strings: what they hold, and what of it is understood.
 
+use allotment_types::text::percent_decode;
+
 use super::KillHow;
 use crate::core::answer::Answer;
 
@@ -136,24 +138,4 @@ impl Query {
         }
         Ok(how)
     }
-}
-
-/// Decodes `%41`; `None` when an escape is broken or the result is no UTF-8.
-pub(super) fn percent_decode(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        if byte != b'%' {
-            bytes.push(byte);
-            continue;
-        }
-        let digit = |b: Option<u8>| {
-            char::from(b?)
-                .to_digit(16)
-                .and_then(|d| u8::try_from(d).ok())
-        };
-        let (high, low) = (digit(rest.next())?, digit(rest.next())?);
-        bytes.push(high * 16 + low);
-    }
-    String::from_utf8(bytes).ok()
 }
