@@ -1,0 +1,130 @@
+//! Derives the core's settings from the configuration and from what is detected on the host.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use allotment_types::Resources;
+
+use super::{allocation, detect, platform};
+use crate::config::{Config, Isolator, address_v6};
+use crate::containerizer::supervisor::handle::Containerizer;
+use crate::core::{Checkpoint, ExecutorSettings, ExitPolicy, LogBound, Settings};
+
+/// The host in the agent's URL.
+pub(super) fn advertised(config: &Config, address: SocketAddr) -> String {
+    match &config.advertise {
+        Some(host) => address_v6(host).map_or_else(|| host.clone(), |ip| format!("[{ip}]")),
+        None if address.ip().is_unspecified() => {
+            config.hostname.clone().unwrap_or_else(detect::hostname)
+        }
+        None if address.is_ipv6() => format!("[{}]", address.ip()),
+        None => address.ip().to_string(),
+    }
+}
+
+pub(super) fn settings(
+    config: &Config,
+    address: SocketAddr,
+    containerizer: &Containerizer,
+    work_dir: &Path,
+    resources: Resources,
+) -> Settings {
+    let hostname = config.hostname.clone().unwrap_or_else(detect::hostname);
+    let isolation = Isolator::summary(&containerizer.isolation.iter().copied().collect());
+    let mut attributes = config.attributes.clone();
+    attributes.push_text(Config::ISOLATION_ATTRIBUTE, &isolation);
+    let uid = nix::unistd::geteuid();
+    if config.credentials.are_there() && config.switch_user && !uid.is_root() {
+        let name = allotment_security::accounts::current_user();
+        attributes.push_text(
+            allotment_proto::single_user::ATTRIBUTE,
+            &format!("{name}/{uid}"),
+        );
+    }
+    let environment = detect::environment();
+    if !attributes.has(Config::PLATFORM_ATTRIBUTE) {
+        let path = environment.iter().find(|(name, _)| name == "PATH");
+        let runs_images = if nix::unistd::geteuid().is_root() {
+            containerizer.isolation.contains(&Isolator::FilesystemLinux)
+        } else {
+            config.launcher.gives_images().is_ok()
+        };
+        let platform = platform::describe(path.map_or("", |(_, path)| path), runs_images);
+        attributes.push_text(Config::PLATFORM_ATTRIBUTE, &platform);
+    }
+    Settings {
+        hostname,
+        address: (advertised(config, address), address.port()),
+        ip: None,
+        boot_id: detect::boot_id(),
+        resources,
+        oversubscription: config.oversubscription,
+        attributes: attributes.to_wire(),
+        domain: config.domain.clone(),
+        n_masters: config.masters.len(),
+        reconnect_min: config.reconnect_min,
+        reconnect_max: config.reconnect_max,
+        kill_grace: config.kill_grace,
+        gc_delay: config.gc_delay,
+        gc_headroom_permille: permille(config.gc_disk_headroom),
+        work_dir: work_dir.to_string_lossy().into_owned(),
+        environment,
+        tasks_outlive_agent: config.tasks_outlive_agent,
+        log_bound: LogBound {
+            size_max: config.log_size_max,
+            files_max: config.log_files_max,
+        },
+        executors: ExecutorSettings {
+            registration_timeout: config.executor_registration_timeout,
+            reregistration_timeout: config.executor_reregistration_timeout,
+            shutdown_grace: config.executor_shutdown_grace,
+            recovery_timeout: config.recovery_timeout,
+            authenticate: config.authenticate_http_executors,
+            secret: secret(),
+        },
+        exit: ExitPolicy {
+            ends_at: None,
+            idle_max: config.lifecycle.exit_when_idle,
+            orphaned_max: config.lifecycle.exit_when_orphaned,
+            is_ephemeral: config.lifecycle.is_ephemeral,
+        },
+    }
+}
+
+/// 244 bits that nobody can guess, from the kernel.
+fn secret() -> [u8; 32] {
+    let halves = [uuid::Uuid::new_v4(), uuid::Uuid::new_v4()];
+    let mut secret = [0; 32];
+    for (to, from) in secret
+        .iter_mut()
+        .zip(halves.iter().flat_map(uuid::Uuid::as_bytes))
+    {
+        *to = *from;
+    }
+    secret
+}
+
+/// The declared resources and the detected rest.
+pub(super) fn total(
+    config: &Config,
+    work_dir: &Path,
+    limits: &allocation::Limits,
+    earlier: &Checkpoint,
+) -> Resources {
+    let detected = limits.apply(&detect::resources(work_dir));
+    match earlier.resources() {
+        Some(before) => config.resources.resumed(&detected, before, &earlier.held()),
+        None => config.resources.completed(&detected),
+    }
+}
+
+/// A part of a whole, checked before, in thousandths.
+fn permille(part: f64) -> u32 {
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "between 0 and 1000"
+    )]
+    let thousandths = (part * 1000.0).round() as u32;
+    thousandths
+}

@@ -1,0 +1,526 @@
+//! Starts an agent: opens the work directory, recovers containers and the core, then serves.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use allotment_client::guard::Guard;
+use allotment_proto::allot::HostReport;
+use allotment_security::Incoming;
+use allotment_types::{Name, Timestamp};
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+
+use super::master::{home, leader, relay};
+use super::query::Query;
+use super::settings::{advertised, settings, total};
+use super::store::{self, StoreError, cgroup_name};
+use super::{
+    Running, StartError, address, allocation, checkpoint, copy_marker, cpu_sampler, detect, driver,
+    ephemeral, exec, executors, files, guard, held, host_sampler, http, images, mesos, nested,
+    sampler, streams,
+};
+use crate::clock;
+use crate::config::Config;
+use crate::containerizer::supervisor::handle::{Containerizer, Settings as ContainerSettings};
+use crate::containerizer::supervisor::provision::Provisioner;
+use crate::core::{Checkpoint, Core, ExitPolicy, Input, Settings};
+use crate::fetcher::Fetcher;
+use crate::outcomes::Outcomes;
+
+/// Facts that may wait for the loop; whoever brings more waits.
+const INPUTS_WAITING: usize = 4096;
+const QUERIES_WAITING: usize = 64;
+
+/// The state that the steps of a start share.
+struct AgentStartup {
+    config: Config,
+    work_dir: PathBuf,
+    address: SocketAddr,
+    /// The host's IP address, if it is known.
+    ip: Option<IpAddr>,
+    batch_job: BatchJobContext,
+    inputs: mpsc::Sender<Input>,
+    queries: mpsc::Sender<Query>,
+}
+
+/// What the cgroup or batch job around the agent imposes on it.
+struct BatchJobContext {
+    is_slurm_job: bool,
+    /// When the agent must leave, and why.
+    end: Option<(Timestamp, String)>,
+    limits: allocation::Limits,
+}
+
+/// The running port, and the parts of it that the driver uses too.
+struct AgentServer {
+    task: JoinHandle<()>,
+    relay: Arc<relay::Relay>,
+    nested: nested::NestedService,
+    executors: executors::ExecutorService,
+}
+
+pub(super) async fn start_agent(mut config: Config) -> Result<Running, StartError> {
+    let started = clock::now();
+    config.validate().map_err(StartError::Config)?;
+    let store = open_work_dir(&config).await?;
+    let work_dir = store.folder().to_owned();
+    let batch_job = BatchJobContext::detect(&mut config, started).await;
+    let mut found = read_checkpoint(&store)?;
+    let earlier = std::mem::take(&mut found.checkpoint);
+    let (listener, address) = bind(config.listen).await?;
+    let (inputs, input_queue) = mpsc::channel(INPUTS_WAITING);
+    let (queries, query_queue) = mpsc::channel(QUERIES_WAITING);
+    let fetcher = Fetcher::new(
+        config.fetcher.clone(),
+        config.credentials.clone(),
+        &work_dir,
+    )
+    .map_err(unusable(&work_dir))?;
+    let ip = address::of_host(&advertised(&config, address), address.ip()).await;
+    let startup = AgentStartup {
+        config,
+        work_dir,
+        address,
+        ip,
+        batch_job,
+        inputs,
+        queries,
+    };
+
+    let (containerizer, provisioner) = startup.start_containerizer(&earlier, &fetcher).await?;
+    let settings = startup.core_settings(&containerizer, &earlier);
+    let flags = mesos::flags::of(&startup.config, &settings, &containerizer.isolation);
+    let seed = uuid::Uuid::new_v4().as_u64_pair().0;
+    let (mut core, recovery) = match Core::recover(settings.clone(), earlier, seed, clock::now()) {
+        Ok(recovered) => recovered,
+        Err(shrunk) => {
+            containerizer.stop().await;
+            return Err(shrunk.into());
+        }
+    };
+    core.recover_addresses(|container| containerizer.own_address(container));
+    let log = checkpoint::Log::begin(&startup.work_dir, &found, &core.snapshot())
+        .map_err(unusable(&startup.work_dir))?;
+
+    let (garbage, garbage_queue) = mpsc::unbounded_channel();
+    let sandbox_removals = Outcomes::default();
+    let collector = tokio::spawn(driver::collect(
+        startup.work_dir.clone(),
+        garbage_queue,
+        sandbox_removals.clone(),
+    ));
+    let process = mesos::Process {
+        work_dir: startup.work_dir.clone(),
+        flags,
+        endpoint: endpoint(&settings),
+        started,
+        recovery_time: clock::now().since(started),
+        recovery_errors: found.damage.len(),
+        fetcher,
+        sandbox_removals,
+        root_removals: provisioner.root_removals(),
+    };
+    let server = startup.serve(listener, &settings, &containerizer, &provisioner, process);
+    let (host, disk_watch) = startup.start_samplers(&containerizer).await;
+
+    let AgentStartup {
+        config,
+        work_dir,
+        batch_job,
+        inputs,
+        ..
+    } = startup;
+    let isolators = containerizer.found.clone();
+    let driver = driver::Driver {
+        core,
+        containerizer,
+        masters: config.masters,
+        fence: leader::Fence::new(home::Home::read(&work_dir), config.credentials),
+        work_dir,
+        boot_id: settings.boot_id.clone(),
+        log,
+        inputs: inputs.clone(),
+        garbage,
+        link: None,
+        relay: server.relay,
+        host,
+        provisioner: provisioner.clone(),
+        waiting: BTreeMap::new(),
+        watchers: Vec::new(),
+        held: held::Held::default(),
+        nested: server.nested,
+        executors: server.executors,
+    };
+    let (found, networks) = (inputs.clone(), provisioner.clone());
+    let driver = tokio::spawn(async move {
+        let looking = report_sandboxes(store, found);
+        // What recovery changed is in the snapshot that the log begins with.
+        let ended = driver.run(recovery.then, input_queue, query_queue).await;
+        if let Ok(Some(_left)) = &ended {
+            networks.leave().await;
+        }
+        // The lock on the work folder goes last.
+        drop(looking.await);
+        ended
+    });
+    Ok(Running {
+        url: settings.url(),
+        tasks_outlive_agent: config.tasks_outlive_agent,
+        isolators,
+        limits: batch_job.describe(),
+        provisioner,
+        inputs,
+        driver,
+        server: server.task,
+        collector,
+        disk_watch,
+    })
+}
+
+impl BatchJobContext {
+    /// Detects the context and adds its GPUs and attributes to `config`.
+    async fn detect(config: &mut Config, started: Timestamp) -> Self {
+        let lifecycle = config.lifecycle;
+        if lifecycle.is_ephemeral {
+            (config.attributes).push_text(Config::EPHEMERAL_ATTRIBUTE, "true");
+        }
+        if lifecycle.follows_batch_job {
+            config.isolators.job_gpus = allocation::gpus().unwrap_or_default();
+        }
+        let submit_host = allocation::slurm_submit_host(lifecycle.follows_batch_job);
+        if let Some(host) = submit_host.as_ref().filter(|host| !host.is_empty()) {
+            (config.attributes).push_text(allotment_proto::pools::SUBMIT_HOST, host);
+        }
+        let end = allocation::end(&lifecycle, started).await;
+        if let Some((at, _)) = &end {
+            (config.attributes).push_text(Config::ENDS_AT_ATTRIBUTE, &at.utc());
+        }
+        Self {
+            is_slurm_job: submit_host.is_some(),
+            end,
+            limits: allocation::limits(lifecycle.follows_batch_job),
+        }
+    }
+
+    /// One sentence for each limit.
+    fn describe(&self) -> Vec<String> {
+        let mut limits = self.limits.describe();
+        limits.extend(
+            self.end
+                .iter()
+                .map(|(at, why)| format!("this agent leaves at {}, because of {why}", at.utc())),
+        );
+        limits
+    }
+}
+
+impl AgentStartup {
+    /// Opens the image store and the networks, and recovers the containers in `earlier`.
+    async fn start_containerizer(
+        &self,
+        earlier: &Checkpoint,
+        fetcher: &Fetcher,
+    ) -> Result<(Containerizer, Provisioner), StartError> {
+        let Self {
+            config,
+            work_dir,
+            inputs,
+            queries,
+            ..
+        } = self;
+        let earlier_containers = if config.tasks_outlive_agent {
+            earlier.containers()
+        } else {
+            Vec::new()
+        };
+        let mut held_networks = earlier.held_networks();
+        held_networks.retain(|_| config.tasks_outlive_agent);
+        let provisioner = {
+            let live = earlier_containers.iter();
+            let live = live.map(|c| &c.container).chain(&held_networks);
+            let live = live.map(|id| id.as_str().to_owned()).collect();
+            let (folder, settings, web) =
+                (work_dir.clone(), config.provisioning.clone(), fetcher.web());
+            let unpacker = config.launcher.unpacker();
+            let cluster = config.cluster_network(self.ip);
+            let opened = tokio::task::spawn_blocking(move || {
+                Provisioner::open(&folder, (&settings, unpacker, cluster), web, live)
+            });
+            let opened = opened
+                .await
+                .unwrap_or_else(|died| Err(io::Error::other(died)));
+            opened.map_err(unusable(work_dir))?
+        };
+        let container_settings = ContainerSettings {
+            launcher: config.launcher.clone(),
+            isolation: config.isolation.clone(),
+            cgroup: cgroup_name(work_dir),
+            work_dir: work_dir.clone(),
+            switch_user: config.switch_user,
+            pids_max: config.pids_max,
+            isolators: config.isolators.clone(),
+            fetches_max: config.fetches_max,
+            fetcher: fetcher.clone(),
+            provisioner: provisioner.clone(),
+            tasks_outlive_agent: config.tasks_outlive_agent,
+        };
+        provisioner.shared_networks().recover_held(&held_networks);
+        provisioner.tidy().await;
+        let mut events = inputs.clone();
+        if self.batch_job.is_slurm_job && !config.tasks_outlive_agent {
+            events = allocation::cancellation::hold_exits(events).map_err(unusable(work_dir))?;
+        }
+        let containerizer =
+            Containerizer::start(container_settings, earlier_containers, events).await?;
+        if config.oversubscription.is_some() {
+            if let Err(error) = cpu_sampler::require_cpu_isolator(&containerizer.found) {
+                containerizer.stop().await;
+                return Err(error);
+            }
+            tokio::spawn(cpu_sampler::run(queries.clone(), inputs.clone()));
+        }
+        Ok((containerizer, provisioner))
+    }
+
+    /// Derives the core's settings and logs what the agent offers.
+    fn core_settings(&self, containerizer: &Containerizer, earlier: &Checkpoint) -> Settings {
+        let Self {
+            config,
+            work_dir,
+            batch_job,
+            ..
+        } = self;
+        let total = total(config, work_dir, &batch_job.limits, earlier);
+        if config.lifecycle.follows_batch_job {
+            allocation::warn_of_excess(&batch_job.limits, &total);
+        }
+        let mut settings = settings(config, self.address, containerizer, work_dir, total);
+        settings.ip = self.ip;
+        settings.exit.ends_at = batch_job.end.as_ref().map(|(at, _)| *at);
+        tracing::info!(
+            url = %settings.url(),
+            resources = %settings.resources,
+            work_dir = %work_dir.display(),
+            "the agent is listening"
+        );
+        let totals = [
+            (Name::CPUS, settings.resources.cpus()),
+            (Name::MEM, settings.resources.mem()),
+        ];
+        for (name, _) in totals.iter().filter(|(_, total)| total.is_zero()) {
+            tracing::warn!(
+                "this agent offers no {name}, so almost no task can run here; add it to its resources"
+            );
+        }
+        settings
+    }
+
+    /// Serves the agent's APIs on `listener` and prepares the relay through the master.
+    fn serve(
+        &self,
+        listener: TcpListener,
+        settings: &Settings,
+        containerizer: &Containerizer,
+        provisioner: &Provisioner,
+        process: mesos::Process,
+    ) -> AgentServer {
+        let Self {
+            config,
+            work_dir,
+            inputs,
+            queries,
+            ..
+        } = self;
+        let executors =
+            executors::ExecutorService::new(inputs.clone(), config.authenticate_http_executors);
+        let files = files::Files {
+            work_dir: work_dir.clone(),
+            queries: queries.clone(),
+        };
+        let nested =
+            nested::NestedService::new(files.queries.clone(), inputs.clone(), work_dir.clone());
+        let exec = exec::ExecService {
+            sessions: containerizer.sessions(),
+            files: files.clone(),
+            nested: nested.clone(),
+        };
+        let images = images::ImageService {
+            images: provisioner.images().clone(),
+        };
+        let instance = uuid::Uuid::new_v4().to_string();
+        let mut routes = http::router(files, exec, executors.clone(), images, process, &instance);
+        if settings.exit != ExitPolicy::default() {
+            let streams = streams::Streams::report_to(inputs.clone());
+            routes = routes.layer(axum::middleware::from_fn_with_state(
+                streams,
+                streams::count,
+            ));
+        }
+        let asked = Guard::new(config.credentials.clone());
+        // A layer on `routes` itself would run after routing, too late to normalize the path.
+        let router = axum::Router::new().fallback_service(routes);
+        let router = router.layer(axum::middleware::from_fn_with_state(asked, guard::gate));
+        let relay = relay::Relay::new(
+            config.relay_mode(),
+            (settings.url(), instance),
+            router.clone(),
+            config.credentials.clone(),
+        );
+        let incoming = Incoming::new(listener, config.credentials.clone());
+        let task = tokio::spawn(async move {
+            // Ends with the task; accept errors are retried inside.
+            let _ = incoming.serve_with_sockets(router).await;
+        });
+        AgentServer {
+            task,
+            relay,
+            nested,
+            executors,
+        }
+    }
+
+    /// Starts the periodic measurements. Returns the host's samples and the task that watches the disk.
+    async fn start_samplers(
+        &self,
+        containerizer: &Containerizer,
+    ) -> (watch::Receiver<HostReport>, JoinHandle<()>) {
+        let Self {
+            config,
+            work_dir,
+            inputs,
+            queries,
+            ..
+        } = self;
+        let disk_watch = tokio::spawn(watch_disk(
+            work_dir.clone(),
+            config.disk_watch_interval,
+            inputs.clone(),
+        ));
+        tokio::spawn(sampler::run(queries.clone(), inputs.clone()));
+        let host = host_sampler::Sampler {
+            work_dir: work_dir.clone(),
+            min_free_disk: config.min_free_disk,
+            credentials: config.credentials.clone(),
+            isolators: containerizer.found.clone(),
+        };
+        (host.start().await, disk_watch)
+    }
+}
+
+fn unusable(work_dir: &Path) -> impl Fn(io::Error) -> StoreError {
+    |source| StoreError::Folder {
+        folder: work_dir.to_owned(),
+        source,
+    }
+}
+
+/// Locks the work directory and checks that it is not a copy of another agent's.
+async fn open_work_dir(config: &Config) -> Result<store::Store, StoreError> {
+    if nix::unistd::geteuid().is_root() {
+        // Tasks of other users must read images, sandboxes and fetched files. The directories above
+        // those have explicit modes.
+        nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    }
+    let folder = config.work_dir.clone();
+    let opened = tokio::task::spawn_blocking(move || store::Store::open(&folder)).await;
+    let store = opened
+        .map_err(io::Error::other)
+        .map_err(unusable(&config.work_dir))??;
+    let work_dir = store.folder();
+    copy_marker::check(work_dir)
+        .map_err(|why| unusable(work_dir)(io::Error::new(io::ErrorKind::InvalidData, why)))?;
+    if !config.lifecycle.is_ephemeral {
+        ephemeral::unmark(work_dir).map_err(unusable(work_dir))?;
+    }
+    Ok(store)
+}
+
+fn read_checkpoint(store: &store::Store) -> Result<checkpoint::Found, StoreError> {
+    let work_dir = store.folder();
+    let mut found = checkpoint::read(work_dir).map_err(unusable(work_dir))?;
+    match store.agent_id() {
+        Ok(agent) => found.checkpoint.or_agent(agent),
+        Err(damage) => found.damage.push(damage),
+    }
+    report(&found, work_dir);
+    Ok(found)
+}
+
+/// Sends the sandboxes on disk to the core in the background. The result holds the store's lock.
+fn report_sandboxes(store: store::Store, inputs: mpsc::Sender<Input>) -> JoinHandle<store::Store> {
+    tokio::task::spawn_blocking(move || {
+        for input in store.sandboxes() {
+            if inputs.blocking_send(input).is_err() {
+                break;
+            }
+        }
+        store
+    })
+}
+
+/// The agent's `host:port` in the Mesos APIs.
+fn endpoint(settings: &Settings) -> String {
+    let (host, port) = &settings.address;
+    match settings.ip {
+        Some(ip) => SocketAddr::new(ip, *port).to_string(),
+        None => format!("{host}:{port}"),
+    }
+}
+
+/// Returns the listener and its address, which differs from `address` for port 0.
+async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), StartError> {
+    let listen_error = |source| StartError::Listen { address, source };
+    let listener = listen(address).await.map_err(listen_error)?;
+    let bound = listener.local_addr().map_err(listen_error)?;
+    Ok((listener, bound))
+}
+
+/// Takes the port, also from an agent that is just ending: after `kill -9` the kernel takes its time
+/// to close the files of a large process.
+async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    const LOOKS: u32 = 40;
+    const PAUSE: Duration = Duration::from_millis(50);
+    for _ in 0..LOOKS {
+        match TcpListener::bind(address).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                tokio::time::sleep(PAUSE).await;
+            }
+            other => return other,
+        }
+    }
+    TcpListener::bind(address).await
+}
+
+/// Says what of an earlier run is lost. Tasks among it come to a terminal update through the
+/// master, which finds them missing in the registration.
+fn report(found: &checkpoint::Found, work_dir: &Path) {
+    for what in &found.damage {
+        tracing::error!(%what, "part of this agent's checkpoint is lost");
+    }
+    let (held, n) = (found.checkpoint.held(), found.checkpoint.containers().len());
+    if n > 0 {
+        tracing::info!(work_dir = %work_dir.display(), tasks = n, %held, "recovering");
+    }
+}
+
+/// Tells the core how full the disk is, now and then.
+async fn watch_disk(work_dir: PathBuf, interval: Duration, inputs: mpsc::Sender<Input>) {
+    loop {
+        let folder = work_dir.clone();
+        let used = tokio::task::spawn_blocking(move || detect::disk_used_permille(&folder)).await;
+        if let Ok(Some(used_permille)) = used
+            && inputs
+                .send(Input::DiskUsage { used_permille })
+                .await
+                .is_err()
+        {
+            return;
+        }
+        tokio::time::sleep(interval).await;
+    }
+}
