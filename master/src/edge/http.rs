@@ -155,6 +155,16 @@ fn render_follower() -> Result<String, std::fmt::Error> {
 fn render(metrics: &Metrics, roles: &[RoleView]) -> Result<String, std::fmt::Error> {
     let mut registry = Registry::default();
     role_metrics::register(&mut registry, roles);
+    register_cluster_gauges(&mut registry, metrics);
+    register_resource_gauges(&mut registry, metrics);
+    register_counters(&mut registry, &metrics.counters);
+    let mut text = String::new();
+    encode(&mut text, &registry)?;
+    Ok(text)
+}
+
+/// Registers the master's uptime and the numbers of agents, frameworks, offers, services and tasks.
+fn register_cluster_gauges(registry: &mut Registry, metrics: &Metrics) {
     let mut gauge = |name: String, help: &str, value: f64| {
         registry.register(name, help, ConstGauge::new(value));
     };
@@ -230,6 +240,13 @@ fn render(metrics: &Metrics, roles: &[RoleView]) -> Result<String, std::fmt::Err
             number(*count),
         );
     }
+}
+
+/// Registers the total, allocated amount and allocated fraction of each resource.
+fn register_resource_gauges(registry: &mut Registry, metrics: &Metrics) {
+    let mut gauge = |name: String, help: &str, value: f64| {
+        registry.register(name, help, ConstGauge::new(value));
+    };
     for (name, total, used) in &metrics.resources {
         let name: String = name
             .chars()
@@ -252,6 +269,10 @@ fn render(metrics: &Metrics, roles: &[RoleView]) -> Result<String, std::fmt::Err
             share,
         );
     }
+}
+
+/// Registers the counters. The pattern is exhaustive, so that a new counter cannot be forgotten.
+fn register_counters(registry: &mut Registry, counters: &Counters) {
     let Counters {
         tasks_launched,
         tasks_finished,
@@ -280,7 +301,7 @@ fn render(metrics: &Metrics, roles: &[RoleView]) -> Result<String, std::fmt::Err
         agents_removed: _,
         tasks_gone_by_operator: _,
         calls_by_type: _,
-    } = metrics.counters;
+    } = *counters;
     let counters = [
         ("master_tasks_launched", "Tasks launched", tasks_launched),
         ("master_tasks_finished", "Tasks finished", tasks_finished),
@@ -361,9 +382,6 @@ fn render(metrics: &Metrics, roles: &[RoleView]) -> Result<String, std::fmt::Err
     for (name, help, value) in counters {
         registry.register(name, help, ConstCounter::new(value));
     }
-    let mut text = String::new();
-    encode(&mut text, &registry)?;
-    Ok(text)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts stay far below 2^53")]
