@@ -44,7 +44,7 @@ impl Core {
         match said {
             // tasks/updates.rs
             Said::Update(update) => self.on_status_update(conn, agent, update),
-            // accounting/
+            // routing/accounting.rs
             Said::Usage(report) => self.on_usage_report(conn, agent, report),
             // That it was heard is noted by now.
             Said::Pong(pong) => self.on_pong(agent, pong.sequence),
@@ -191,7 +191,7 @@ impl Core {
             // operator/machines.rs, operator/command.rs
             Request::GetMaintenance => Ok(self.get_maintenance()),
             Request::Command(command) => self.on_command(command).map(done),
-            // accounting/
+            // routing/accounting.rs
             Request::GetUsage(request) => {
                 self.select_usage(request).map(Box::new).map(Reply::Usage)
             }
@@ -232,7 +232,7 @@ impl Core {
             // operator/reserve.rs
             Request::Reserve(request) => self.operator_reserve(request).map(agent),
             Request::Unreserve(request) => self.operator_unreserve(request).map(agent),
-            // store/
+            // routing/store.rs
             Request::StoreCommit(request) => self.on_store_commit(request).map(Reply::Committed),
             Request::StoreWatch(request) => {
                 let watched = self.store.watch(request);
@@ -271,7 +271,7 @@ impl Core {
             Timer::ReviewAgents => self.on_review_agents(),
             // agents/answers.rs
             Timer::Answer(conn, at) => self.on_answer_due(conn, at),
-            // accounting/
+            // routing/accounting.rs
             Timer::UsageCommit => self.commit_usage(),
             // offers/events.rs
             Timer::OfferNews(id) => self.on_offer_news_due(&id),

@@ -26,6 +26,7 @@ mod offers;
 mod operator;
 mod out;
 pub mod registry;
+mod routing;
 pub mod state;
 mod store;
 mod tasks;

@@ -16,13 +16,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message;
-use allotment_types::AgentId;
+use allotment_types::{AgentId, Timestamp};
 
-use super::agents::agent::Agent;
-use super::out::About;
-use super::timers::Timer;
-use super::{ConnId, Core, Refusal};
+use super::io::{ConnId, Refusal};
+use super::registry::Namespace;
 pub use layout::NAMESPACE;
 use layout::{Cursor, cursor_key, read};
 use ledger::Ledger;
@@ -43,91 +40,164 @@ pub(super) struct Accounting {
     failure: Option<String>,
 }
 
-impl Core {
+/// When the reports that were received must be committed.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct UsageCommitSchedule {
+    /// The time of the next commit. Only the first report after a commit sets it.
+    pub(super) commit_at: Option<Timestamp>,
+    /// The batch must also be committed at once.
+    pub(super) is_batch_full: bool,
+}
+
+/// An agent that is expected to report usage.
+#[derive(Debug)]
+pub(super) struct ReportingAgent<'a, Launches> {
+    pub(super) id: &'a AgentId,
+    pub(super) hostname: &'a str,
+    /// The launch times of its live tasks.
+    pub(super) launches: Launches,
+}
+
+impl Accounting {
+    /// Adds a report to the next commit. `stored` is the content of [`NAMESPACE`].
     pub(super) fn on_usage_report(
         &mut self,
+        now: Timestamp,
+        stored: &Namespace,
         conn: ConnId,
         agent: &AgentId,
         report: allot::UsageReport,
-    ) {
-        let (accounting, stored) = (&mut self.accounting, self.store.entries(NAMESPACE));
-        if accounting.unacknowledged.is_empty() {
-            self.timers
-                .set(self.out.now + COMMIT_DELAY, Timer::UsageCommit);
-        }
-        accounting.unacknowledged.insert(conn, report.sequence);
-        let ledger = accounting
-            .ledger
-            .get_or_insert_with(|| Ledger::load(stored));
-        ledger.add(self.out.now.as_millis() / 1000, stored, agent, report);
-        if ledger.is_batch_full() {
-            self.commit_usage();
+    ) -> UsageCommitSchedule {
+        let commit_at = self.unacknowledged.is_empty().then(|| now + COMMIT_DELAY);
+        self.unacknowledged.insert(conn, report.sequence);
+        let ledger = self.ledger.get_or_insert_with(|| Ledger::load(stored));
+        ledger.add(now.as_millis() / 1000, stored, agent, report);
+        UsageCommitSchedule {
+            commit_at,
+            is_batch_full: ledger.is_batch_full(),
         }
     }
 
-    pub(super) fn commit_usage(&mut self) {
-        let Some(ledger) = &mut self.accounting.ledger else {
-            return;
-        };
-        let commit = allot::StoreCommitRequest {
+    /// The next commit. Report its result with [`Self::on_committed`] or [`Self::on_commit_refused`].
+    pub(super) fn take_commit(
+        &mut self,
+        now: Timestamp,
+        stored: &Namespace,
+    ) -> Option<allot::StoreCommitRequest> {
+        let ledger = self.ledger.as_mut()?;
+        Some(allot::StoreCommitRequest {
             namespace: NAMESPACE.to_owned(),
-            operations: ledger.take_batch(
-                self.out.now.as_millis() / 1000,
-                self.store.entries(NAMESPACE),
-            ),
-        };
-        let unacknowledged = std::mem::take(&mut self.accounting.unacknowledged);
-        if let Err(refusal) = self.on_store_commit(commit) {
-            let message = format!("cannot record usage: {refusal}");
-            self.accounting.ledger = None;
-            if self.accounting.failure.replace(message.clone()).is_none() {
-                self.out
-                    .publish("usage-not-recorded", About::default(), message);
-            }
-            return;
-        }
-        self.accounting.failure = None;
-        for (conn, sequence) in unacknowledged {
-            if self.agent_conns.contains_key(&conn) {
-                let recorded = allot::UsageRecorded { sequence };
-                self.out.send_agent(conn, Message::UsageRecorded(recorded));
-            }
-        }
+            operations: ledger.take_batch(now.as_millis() / 1000, stored),
+        })
     }
 
-    pub(super) fn select_usage(
+    /// Returns the sequence number to acknowledge on each connection.
+    pub(super) fn on_committed(&mut self) -> BTreeMap<ConnId, u64> {
+        self.failure = None;
+        std::mem::take(&mut self.unacknowledged)
+    }
+
+    /// Drops the batch, which agents will resend. Returns a message to publish, unless the previous
+    /// commit failed too.
+    pub(super) fn on_commit_refused(&mut self, refusal: &Refusal) -> Option<String> {
+        let message = format!("cannot record usage: {refusal}");
+        self.unacknowledged.clear();
+        self.ledger = None;
+        let is_first = self.failure.replace(message.clone()).is_none();
+        is_first.then_some(message)
+    }
+
+    /// The stored sums of the requested period, with warnings about missing data.
+    pub(super) fn select_usage<'a>(
         &self,
+        now: Timestamp,
+        stored: &Namespace,
+        agents: impl Iterator<Item = ReportingAgent<'a, impl Iterator<Item = Timestamp>>>,
         request: allot::GetUsageRequest,
     ) -> Result<Selection, Refusal> {
-        let now = self.out.now.as_millis() / 1000;
-        let mut selection = Selection::new(now, self.store.entries(NAMESPACE), request)?;
-        selection.warnings.extend(self.accounting.failure.clone());
-        let mut overdue = self
-            .agents
-            .values()
-            .filter(|agent| self.is_usage_overdue(agent));
+        let mut selection = Selection::new(now.as_millis() / 1000, stored, request)?;
+        selection.warnings.extend(self.failure.clone());
+        let mut overdue = agents.filter_map(|agent| {
+            is_usage_overdue(now, stored, agent.id, agent.launches).then_some(agent.hostname)
+        });
         if let Some(first) = overdue.next() {
             let others = match overdue.count() {
                 0 => String::new(),
                 n => format!(" and {n} more"),
             };
             selection.warnings.push(format!(
-                "recent usage is missing from agent {}{others}: check the connection with \
-                 `allot node list`, and upgrade agents that predate accounting",
-                first.hostname
+                "recent usage is missing from agent {first}{others}: check the connection with \
+                 `allot node list`, and upgrade agents that predate accounting"
             ));
         }
         Ok(selection)
     }
+}
 
-    fn is_usage_overdue(&self, agent: &Agent) -> bool {
-        let limit = self.out.now - REPORT_OVERDUE;
-        let cursor: Cursor = read(self.store.entries(NAMESPACE), &cursor_key(&agent.id));
-        let mut tasks = agent
-            .tasks
-            .iter()
-            .filter_map(|(framework, task)| self.frameworks.get(framework)?.tasks.get(task));
-        cursor.recorded_at < limit.as_millis() / 1000
-            && tasks.any(|task| !task.is_terminal() && task.launched_at < limit)
+fn is_usage_overdue(
+    now: Timestamp,
+    stored: &Namespace,
+    agent: &AgentId,
+    mut launches: impl Iterator<Item = Timestamp>,
+) -> bool {
+    let limit = now - REPORT_OVERDUE;
+    let cursor: Cursor = read(stored, &cursor_key(agent));
+    cursor.recorded_at < limit.as_millis() / 1000 && launches.any(|at| at < limit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Timestamp = Timestamp::from_secs(1_700_000_000);
+
+    fn report(accounting: &mut Accounting, sequence: u64) -> UsageCommitSchedule {
+        let report = allot::UsageReport {
+            sequence,
+            ..Default::default()
+        };
+        let agent = AgentId::parse("a1").unwrap();
+        accounting.on_usage_report(NOW, &Namespace::new(), ConnId(1), &agent, report)
+    }
+
+    #[test]
+    fn reports_share_one_commit_and_the_latest_is_acknowledged() {
+        let mut accounting = Accounting::default();
+        assert_eq!(
+            report(&mut accounting, 1).commit_at,
+            Some(NOW + COMMIT_DELAY)
+        );
+        assert_eq!(report(&mut accounting, 2).commit_at, None);
+        assert!(accounting.take_commit(NOW, &Namespace::new()).is_some());
+        assert_eq!(accounting.on_committed(), BTreeMap::from([(ConnId(1), 2)]));
+    }
+
+    #[test]
+    fn refused_commits_acknowledge_nothing_and_are_announced_once() {
+        let mut accounting = Accounting::default();
+        let refusal = Refusal::Exhausted("the store is full".to_owned());
+        report(&mut accounting, 1);
+        assert!(accounting.on_commit_refused(&refusal).is_some());
+        report(&mut accounting, 1);
+        assert_eq!(accounting.on_commit_refused(&refusal), None);
+        assert!(accounting.on_committed().is_empty());
+    }
+
+    #[test]
+    fn only_an_agent_with_an_old_task_is_overdue() {
+        let id = AgentId::parse("a1").unwrap();
+        let warnings = |launched_at| {
+            let agent = ReportingAgent {
+                id: &id,
+                hostname: "one",
+                launches: std::iter::once(launched_at),
+            };
+            let (agents, request) = (std::iter::once(agent), allot::GetUsageRequest::default());
+            let selection =
+                Accounting::default().select_usage(NOW, &Namespace::new(), agents, request);
+            selection.unwrap().warnings
+        };
+        assert!(warnings(NOW).is_empty());
+        assert_eq!(warnings(NOW - 2 * REPORT_OVERDUE).len(), 1);
     }
 }

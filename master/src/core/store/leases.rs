@@ -19,7 +19,7 @@ pub(super) struct Leases {
 
 impl Leases {
     /// A key was written or deleted at `now`; without `lease_ms` it has no lease any more.
-    pub(in super::super) fn set(
+    pub(super) fn set(
         &mut self,
         namespace: &Arc<str>,
         key: &Arc<str>,
@@ -37,15 +37,12 @@ impl Leases {
         }
     }
 
-    pub(in super::super) fn next(&self) -> Option<Timestamp> {
+    pub(super) fn next(&self) -> Option<Timestamp> {
         self.due.first().map(|(at, _)| *at)
     }
 
     /// Takes out what is over at `now`, by namespace and key.
-    pub(in super::super) fn over(
-        &mut self,
-        now: Timestamp,
-    ) -> BTreeMap<Arc<str>, BTreeSet<Arc<str>>> {
+    pub(super) fn over(&mut self, now: Timestamp) -> BTreeMap<Arc<str>, BTreeSet<Arc<str>>> {
         let mut over: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         while self.next().is_some_and(|at| at <= now) {
             let Some((_, (namespace, key))) = self.due.pop_first() else {

@@ -11,11 +11,9 @@ use std::sync::Arc;
 
 use allotment_proto::allot;
 use allotment_types::Timestamp;
-use prost::Message as _;
 
-use super::Core;
 use super::io::Refusal;
-use super::registry::{Namespace, Record, StoreChange, StoreRecord, StoredEntry};
+use super::registry::{Namespace, StoreChange, StoreRecord, StoredEntry};
 use crate::access;
 use leases::Leases;
 
@@ -266,45 +264,6 @@ impl Store {
     }
 }
 
-impl Core {
-    /// Commits, and tells those who watch; the version of every key written.
-    pub(super) fn on_store_commit(
-        &mut self,
-        request: allot::StoreCommitRequest,
-    ) -> Result<u64, Refusal> {
-        let (version, record) = self.store.commit(self.out.now, request)?;
-        if let Some(record) = record {
-            self.on_store_changed(record);
-        }
-        Ok(version)
-    }
-
-    /// Deletes what nobody renewed.
-    pub(super) fn expire_leases(&mut self) {
-        for deletion in self.store.expire(self.out.now) {
-            self.on_store_changed(deletion);
-        }
-    }
-
-    /// The names of the teams in the access table.
-    pub(super) fn teams(&self) -> Vec<String> {
-        let table = self.store.entries(access::NAMESPACE).get(access::KEY);
-        let teams = table.and_then(|table| allot::AccessTableTeams::decode(&*table.value).ok());
-        teams.unwrap_or_default().teams
-    }
-
-    fn on_store_changed(&mut self, change: StoreRecord) {
-        if change.namespace == access::NAMESPACE
-            && change.changes.iter().any(|c| c.key == access::KEY)
-        {
-            self.demand.on_roles_changed();
-            self.offers.want_round();
-        }
-        self.out.store_changed(change.clone());
-        self.out.persist(Record::Store(change));
-    }
-}
-
 fn check_lease(operation: &allot::StoreOperation) -> Result<(), Refusal> {
     let Some(lease_ms) = operation.lease_ms else {
         return Ok(());
@@ -447,5 +406,22 @@ mod tests {
             let refused = commit(&mut store, vec![put(key, b"1", None)]);
             assert!(matches!(refused, Err(Refusal::Invalid(_))), "{key:?}");
         }
+    }
+
+    #[test]
+    fn a_leased_key_expires_with_a_deletion_record() {
+        let mut store = Store::new(BTreeMap::new(), 0, Timestamp::ZERO);
+        let leased = allot::StoreOperation {
+            lease_ms: Some(2000),
+            ..put("a", b"1", None)
+        };
+        commit(&mut store, vec![leased, put("b", b"1", None)]).unwrap();
+        assert_eq!(store.next_expiry(), Some(Timestamp::from_secs(2)));
+        assert!(store.expire(Timestamp::from_secs(1)).is_empty());
+
+        let records = store.expire(Timestamp::from_secs(2));
+        assert_eq!(records.len(), 1);
+        assert_eq!(records[0].changes[0].value, None);
+        assert_eq!(list(&store, ""), [("b".to_owned(), 1)]);
     }
 }

@@ -1,0 +1,6 @@
+//! Connects the components to each other and to the agents, frameworks and tasks that `Core` owns.
+//!
+//! Each file builds the inputs of one component, calls it, and carries out its decisions.
+
+mod accounting;
+mod store;

@@ -1,0 +1,47 @@
+//! Persists the store's changes, and notifies watchers and the components that depend on them.
+
+use allotment_proto::allot;
+use prost::Message as _;
+
+use crate::access;
+use crate::core::registry::{Record, StoreRecord};
+use crate::core::{Core, Refusal};
+
+impl Core {
+    /// Commits, and tells those who watch; the version of every key written.
+    pub(in crate::core) fn on_store_commit(
+        &mut self,
+        request: allot::StoreCommitRequest,
+    ) -> Result<u64, Refusal> {
+        let (version, record) = self.store.commit(self.out.now, request)?;
+        if let Some(record) = record {
+            self.on_store_changed(record);
+        }
+        Ok(version)
+    }
+
+    /// Deletes what nobody renewed.
+    pub(in crate::core) fn expire_leases(&mut self) {
+        for deletion in self.store.expire(self.out.now) {
+            self.on_store_changed(deletion);
+        }
+    }
+
+    /// The names of the teams in the access table.
+    pub(in crate::core) fn teams(&self) -> Vec<String> {
+        let table = self.store.entries(access::NAMESPACE).get(access::KEY);
+        let teams = table.and_then(|table| allot::AccessTableTeams::decode(&*table.value).ok());
+        teams.unwrap_or_default().teams
+    }
+
+    fn on_store_changed(&mut self, change: StoreRecord) {
+        if change.namespace == access::NAMESPACE
+            && change.changes.iter().any(|c| c.key == access::KEY)
+        {
+            self.demand.on_roles_changed();
+            self.offers.want_round();
+        }
+        self.out.store_changed(change.clone());
+        self.out.persist(Record::Store(change));
+    }
+}
