@@ -88,7 +88,7 @@ impl Core {
             }
             // frameworks/removal.rs
             Type::Teardown => self.remove_framework(id, "it sent TEARDOWN"),
-            // offers/accept.rs
+            // frameworks/accept.rs
             Type::Accept => {
                 self.on_accept(
                     conn,
@@ -144,7 +144,7 @@ impl Core {
                 let (offers, filters) = (&decline.inverse_offer_ids, decline.filters.as_ref());
                 self.on_inverse_answer(id, offers, filters, inverse::Said::Declined);
             }
-            // offers/feedback.rs
+            // frameworks/feedback.rs
             Type::AcknowledgeOperationStatus => {
                 let acknowledged = call.acknowledge_operation_status.ok_or_else(missing)?;
                 self.on_acknowledge_operation(id, &acknowledged)?;
@@ -275,7 +275,7 @@ impl Core {
             Timer::UsageCommit => self.commit_usage(),
             // offers/events.rs
             Timer::OfferNews(id) => self.on_offer_news_due(&id),
-            // offers/feedback.rs
+            // frameworks/feedback.rs
             Timer::RepeatOperations => self.on_repeat_operations(),
             // agents/gone.rs
             Timer::Drained(id) => self.on_drained(&id),

@@ -9,7 +9,7 @@ use allotment_types::{AgentId, Timestamp};
 
 use super::super::Core;
 use super::super::io::ConnId;
-use super::super::offers::accept::truncated;
+use super::super::text::truncated;
 use super::agent::{Agent, AgentState};
 use super::registration::Registration;
 

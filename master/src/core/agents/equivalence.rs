@@ -14,7 +14,7 @@ use allotment_proto::mesos::{
 };
 use prost::Message;
 
-use super::super::offers::accept::truncated;
+use super::super::text::truncated;
 
 /// The path of a field that differs, such as `command.arguments`. It never contains a value,
 /// which may be a secret.

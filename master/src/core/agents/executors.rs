@@ -13,8 +13,8 @@ use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources};
 
 use super::super::Core;
+use super::super::frameworks::accept::Pool;
 use super::super::frameworks::framework::Framework;
-use super::super::offers::accept::Pool;
 use super::super::out::{About, event_of};
 use super::super::views::why::holders;
 use super::agent::Agent;

@@ -11,8 +11,8 @@ use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, Role, TaskId,
 use bytes::Bytes;
 use prost::Message;
 
-use super::super::offers::accept::truncated;
 use super::super::tasks::updates::is_agents_state;
+use super::super::text::truncated;
 use super::agent::{attribute_fault, parse_url};
 use super::executors::{Executor, ExecutorKey};
 

@@ -8,7 +8,7 @@ use super::plan::{Blocked, Cause, Remedy};
 use super::statement::Waiting;
 use super::{Entry, Stage};
 use crate::core::Core;
-use crate::core::offers::accept::truncated;
+use crate::core::text::truncated;
 
 /// The most entries or holds that one answer of `allot why` lists.
 const LISTED: usize = 10;

@@ -11,7 +11,7 @@ use allotment_types::{AgentId, FrameworkId, Role};
 use super::statement::{ENTRIES_MAX, Waiting};
 use super::{Demand, Entry, Hold, Stage};
 use crate::core::Core;
-use crate::core::offers::accept::truncated;
+use crate::core::text::truncated;
 use crate::core::views::rows::Size;
 
 /// The most disruption budgets of one framework.

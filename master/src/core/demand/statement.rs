@@ -11,7 +11,7 @@ use allotment_proto::{allot, convert};
 use allotment_types::resources::carve;
 use allotment_types::{AgentId, Name, Ranges, Resources, Role, TaskId};
 
-use crate::core::offers::accept::truncated;
+use crate::core::text::truncated;
 
 /// The most entries of one statement.
 pub(super) const ENTRIES_MAX: usize = 100;

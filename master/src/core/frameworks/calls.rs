@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 use super::super::Core;
 use super::super::io::{ConnId, Refusal};
-use super::super::offers::accept::truncated;
 use super::super::tasks::task::PendingKill;
+use super::super::text::truncated;
 use super::super::views::rows::Size;
 use super::framework::own_roles;
 

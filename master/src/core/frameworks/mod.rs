@@ -2,11 +2,16 @@
 //!
 //! - `framework`: one of them. `subscribe`: it arrives or comes back; `removal`: it leaves.
 //! - `calls`: what it says. `wants`: what it wants to be offered.
+//! - `accept`: ACCEPT and DECLINE.
+//! - `feedback`: the statuses of operations. `screen`: tasks and operations that are rejected up front.
 //! - `backlog`: since when its tasks wait.
 
+pub(super) mod accept;
 mod backlog;
 mod calls;
+pub(super) mod feedback;
 pub(super) mod framework;
 mod removal;
+mod screen;
 mod subscribe;
 mod wants;

@@ -174,7 +174,7 @@ impl Core {
         let Some(framework) = framework.filter(|f| !f.is_removed()) else {
             return Err(Refusal::NotFound(format!(
                 "framework {} not found; see `allot framework list`",
-                super::super::offers::accept::truncated(&request.framework_id)
+                super::super::text::truncated(&request.framework_id)
             )));
         };
         let id = framework.id.clone();

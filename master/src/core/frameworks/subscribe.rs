@@ -57,8 +57,8 @@ impl Core {
             return Err(Refused::ForGood(format!(
                 "the call specifies framework {}, but its framework_info specifies {}; use the \
                  same id in both",
-                super::super::offers::accept::truncated(&outer.value),
-                super::super::offers::accept::truncated(&inner.value)
+                super::super::text::truncated(&outer.value),
+                super::super::text::truncated(&inner.value)
             )));
         }
         let attempt = subscribe.attempt;
@@ -262,7 +262,7 @@ impl Core {
         if let Some(named) = info.id.as_ref().filter(|named| named.value != id.as_str()) {
             return Err(format!(
                 "framework_info specifies framework {}, but this stream belongs to framework {id}",
-                super::super::offers::accept::truncated(&named.value)
+                super::super::text::truncated(&named.value)
             ));
         }
         let old = &framework.info;
@@ -352,8 +352,5 @@ impl Core {
 }
 
 fn principal(principal: Option<&str>) -> String {
-    principal.map_or_else(
-        || "nobody".to_owned(),
-        super::super::offers::accept::truncated,
-    )
+    principal.map_or_else(|| "nobody".to_owned(), super::super::text::truncated)
 }

@@ -12,7 +12,7 @@ use allotment_types::resources::AmountError;
 use allotment_types::role::RoleError;
 use allotment_types::{Fixed, Name, Role};
 
-use super::super::offers::accept::truncated;
+use super::super::text::truncated;
 
 /// The most constraints of one framework over all its roles: a few for each of a thousand apps,
 /// and at 64 KiB a compiled pattern no more than memory can bear.

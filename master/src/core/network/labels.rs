@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use allotment_proto::network::{ALIASES, LABEL_LEN_MAX, PUBLISH, SERVICE, dns_label};
 use allotment_proto::{allot, mesos};
 
-use super::super::offers::accept::truncated;
+use super::super::text::truncated;
 
 /// The longest DNS name, in bytes.
 pub(super) const NAME_LEN_MAX: usize = 253;

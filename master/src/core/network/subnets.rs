@@ -6,8 +6,8 @@ use allotment_proto::allot::NetworkReport;
 use allotment_types::AgentId;
 use ipnet::Ipv4Net;
 
-use super::super::offers::accept::shortened;
 use super::super::registry::Namespace;
+use super::super::text::shortened;
 use super::durable::{self, AgentClaim, Writes};
 use super::{NetworkConfig, overlap, range_from_wire};
 

@@ -202,7 +202,7 @@ impl Sum {
 
 impl Core {
     /// Notes what happened to `n_offers` offers of one agent; people hear of it soon.
-    pub(super) fn note_offers(
+    pub(in super::super) fn note_offers(
         &mut self,
         framework: &FrameworkId,
         agent: &AgentId,

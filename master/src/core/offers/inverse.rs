@@ -14,7 +14,7 @@ use super::super::Core;
 use super::super::agents::agent::Agent;
 use super::super::operator::maintenance::unavailability_to_wire;
 use super::super::out::{About, event_of};
-use super::accept::refuse_for;
+use super::refuse_for;
 
 /// What a framework said.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

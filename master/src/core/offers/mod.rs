@@ -1,17 +1,12 @@
 //! Offers: from an allocation round until they are used, declined, rescinded or expired.
 //!
-//! - `accept`: ACCEPT and DECLINE. `launch`: tasks start. `operations`: resources change.
-//! - `feedback`: the statuses of operations. `screen`: tasks and operations that are rejected up front.
+//! - `operations`: resources change.
 //! - `silence`: nobody answers. `inverse`: offers to leave an agent.
 //! - `events`: what people hear of offers.
 
-pub(super) mod accept;
 pub(super) mod events;
-pub(super) mod feedback;
 pub(super) mod inverse;
-mod launch;
 pub(super) mod operations;
-mod screen;
 pub(super) mod silence;
 
 use std::collections::BTreeMap;
@@ -34,6 +29,12 @@ use events::Fate;
 /// One OFFERS event carries about this many bytes of offers at most; clients refuse records
 /// above 4 MiB.
 const EVENT_BYTES_MAX: usize = 1024 * 1024;
+
+/// How long an unused offer is withheld when the framework does not say (Mesos: 5 s). Without
+/// it, the same framework, still lowest in dominant share, would get it back on every round.
+const REFUSE_DEFAULT: Duration = Duration::from_secs(5);
+/// The longest a filter lasts (Mesos: 365 days).
+const REFUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// What a round sends to each framework.
 pub(super) type Outgoing = BTreeMap<FrameworkId, RoundNews>;
@@ -371,6 +372,14 @@ impl Core {
             self.withdraw_offer(number);
         }
     }
+}
+
+pub(super) fn refuse_for(filters: Option<&mesos::Filters>) -> Duration {
+    let seconds = filters.map_or(REFUSE_DEFAULT.as_secs_f64(), mesos::Filters::refuse_seconds);
+    if seconds.is_nan() || seconds < 0.0 {
+        return REFUSE_DEFAULT;
+    }
+    Duration::try_from_secs_f64(seconds).map_or(REFUSE_MAX, |d| d.min(REFUSE_MAX))
 }
 
 pub(super) fn offers_event(

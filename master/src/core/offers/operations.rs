@@ -26,7 +26,7 @@ pub(in super::super) struct Asker<'a> {
     /// The role that the resources are allocated to; `None`: an operator.
     pub(in super::super) role: Option<&'a Role>,
     pub(in super::super) principal: Option<&'a str>,
-    pub(super) refinement: bool,
+    pub(in super::super) refinement: bool,
     pub(in super::super) shared: bool,
 }
 
@@ -296,7 +296,7 @@ fn principal(
     match asker.principal {
         Some(own) if named.is_some_and(|named| named != own) => Err(OperationFault::Principal {
             resource,
-            named: named.map(super::accept::truncated),
+            named: named.map(super::super::text::truncated),
             own: own.to_owned(),
         }),
         Some(_) | None => Ok(()),

@@ -122,7 +122,7 @@ impl Core {
         ))
     }
 
-    pub(super) fn framework_answers(&mut self, id: &FrameworkId) {
+    pub(in super::super) fn framework_answers(&mut self, id: &FrameworkId) {
         if let Some(framework) = self.frameworks.get_mut(id) {
             framework.silences.end();
             framework.used_last_offer = false;

@@ -17,8 +17,8 @@ use prost::Message as _;
 use super::super::Core;
 use super::super::agents::agent::Agent;
 use super::super::io::{Refusal, Reply};
-use super::super::offers::accept::truncated;
 use super::super::registry::{MachinesRecord, Record};
+use super::super::text::truncated;
 use super::maintenance::{Activity, DURATION_MAX, DrainOptions, unavailability_to_wire};
 
 /// The largest schedule, which is one record of the registry: about 20,000 machines.

@@ -10,9 +10,9 @@ use allotment_types::{AgentId, Timestamp};
 use super::super::Core;
 use super::super::agents::agent::Agent;
 use super::super::io::Refusal;
-use super::super::offers::accept::truncated;
 use super::super::out::About;
 use super::super::registry::{MaintenanceRecord, Record};
+use super::super::text::truncated;
 use super::super::timers::Timer;
 use super::super::views::why::span;
 

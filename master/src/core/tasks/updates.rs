@@ -358,5 +358,5 @@ fn sentence(
 /// One line of bounded length, for events.
 fn first_line(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
-    super::super::offers::accept::shortened(line, 500)
+    super::super::text::shortened(line, 500)
 }

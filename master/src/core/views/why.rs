@@ -10,7 +10,7 @@ use super::super::Core;
 use super::super::agents::agent::{Agent, AgentState};
 use super::super::frameworks::framework::{Framework, FrameworkState};
 use super::super::io::Refusal;
-use super::super::offers::accept::truncated;
+use super::super::text::truncated;
 use super::{agent_state, ended_view, scalars_of};
 
 /// How many agents or tasks a sentence names before it only counts.

@@ -9,7 +9,7 @@ use allotment_types::{AgentId, TaskId};
 use ipnet::Ipv4Net;
 use prost::Message;
 
-use super::super::super::offers::accept::truncated;
+use super::super::super::text::truncated;
 use super::super::labels::{is_dns_name, protocol};
 use super::super::range_from_wire;
 

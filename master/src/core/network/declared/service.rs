@@ -8,7 +8,7 @@ use allotment_types::{FrameworkId, TaskId};
 use prost::Message;
 
 use super::super::super::Core;
-use super::super::super::offers::accept::truncated;
+use super::super::super::text::truncated;
 use super::super::durable::DeclaredClaim;
 use super::super::labels::{Frontend, NAME_LEN_MAX};
 use super::{Zone, check, rows};

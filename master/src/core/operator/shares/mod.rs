@@ -84,7 +84,7 @@ fn amounts(views: &[allot::ScalarView], what: &str) -> Result<Amounts, Refusal> 
         )));
     }
     for view in views {
-        let name = super::super::offers::accept::truncated(&view.name);
+        let name = super::super::text::truncated(&view.name);
         if view.name.is_empty() || view.lot.is_some() {
             return Err(Refusal::Invalid(format!(
                 "the {what} {name:?} is not a plain resource name; use a name such as cpus or mem"

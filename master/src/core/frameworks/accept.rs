@@ -3,8 +3,6 @@
 //! The operations of an ACCEPT are done one after the other on what its offers add up to: tasks
 //! are `launch`'s, changes of resources `operations`'.
 
-use std::time::Duration;
-
 use allotment_allocator::{Grant, Recovery};
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::offer::{Operation, operation};
@@ -15,18 +13,13 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role};
 
 use super::super::Core;
 use super::super::io::ConnId;
+use super::super::offers::events::Fate;
+use super::super::offers::operations::{Asker, Conversion, OperationFault};
+use super::super::offers::{operations, refuse_for};
 use super::super::out::About;
 use super::super::tasks::task::master_status;
-use super::events::Fate;
-use super::operations;
-use super::operations::{Asker, Conversion, OperationFault};
+use super::super::text::truncated;
 use super::screen::{Rejected, Screened, unsupported};
-
-/// How long an unused offer is withheld when the framework does not say (Mesos: 5 s). Without
-/// it, the same framework, still lowest in dominant share, would get it back on every round.
-const REFUSE_DEFAULT: Duration = Duration::from_secs(5);
-/// The longest a filter lasts (Mesos: 365 days).
-const REFUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// What the accepted offers add up to, and what is left of it.
 #[derive(Debug)]
@@ -38,20 +31,12 @@ pub(in super::super) struct Pool {
     pub(in super::super) shared: Resources,
     n_offers: usize,
     /// How many tasks were launched, and what they use.
-    pub(super) n_launched: usize,
+    pub(in super::super) n_launched: usize,
     pub(in super::super) used: Resources,
     /// Something was changed.
     converted: bool,
     /// The agent has not heard of what its resources have become.
     unsaid: bool,
-}
-
-pub(super) fn refuse_for(filters: Option<&mesos::Filters>) -> Duration {
-    let seconds = filters.map_or(REFUSE_DEFAULT.as_secs_f64(), mesos::Filters::refuse_seconds);
-    if seconds.is_nan() || seconds < 0.0 {
-        return REFUSE_DEFAULT;
-    }
-    Duration::try_from_secs_f64(seconds).map_or(REFUSE_MAX, |d| d.min(REFUSE_MAX))
 }
 
 impl Core {
@@ -406,26 +391,4 @@ impl Core {
             unsaid: false,
         })
     }
-}
-
-/// A text from outside as it may appear in a sentence: bounded, control characters escaped.
-pub(in super::super) fn truncated(text: &str) -> String {
-    shortened(text, 100)
-}
-
-/// At most `max` characters, control characters escaped.
-pub(in super::super) fn shortened(text: &str, max: usize) -> String {
-    let mut shown = String::with_capacity(text.len().min(max * 4));
-    for (i, c) in text.chars().enumerate() {
-        if i >= max {
-            shown.push('…');
-            break;
-        }
-        if c.is_control() {
-            shown.extend(c.escape_debug());
-        } else {
-            shown.push(c);
-        }
-    }
-    shown
 }

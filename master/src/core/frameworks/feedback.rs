@@ -19,8 +19,9 @@ use super::super::Core;
 use super::super::agents::agent::AgentState;
 use super::super::io::ConnId;
 use super::super::out::event_of;
+use super::super::text::truncated;
 use super::super::timers::Timer;
-use super::accept::{Pool, truncated};
+use super::accept::Pool;
 
 /// The time between two sendings of an unacknowledged status (Mesos: 10 s at first).
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);

@@ -16,13 +16,14 @@ use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, TaskId};
 
 use super::super::Core;
 use super::super::agents::executors;
+use super::super::frameworks::accept::Pool;
 use super::super::network::Member;
+use super::super::offers::operations::OperationFault;
 use super::super::out::About;
 use super::super::state::Change;
 use super::super::tasks::task::{Task, master_status};
+use super::super::text::truncated;
 use super::super::views::rows::Size;
-use super::accept::{Pool, truncated};
-use super::operations::OperationFault;
 use size::{Parcel, Way};
 use validate::{Asked, Single, single, together};
 
@@ -46,7 +47,7 @@ impl Core {
     }
 
     /// Starts what may be started on what is left of the pool.
-    pub(in super::super) fn launch(
+    pub(in crate::core) fn launch(
         &mut self,
         id: &FrameworkId,
         pool: &mut Pool,
@@ -120,7 +121,7 @@ impl Core {
     ///
     /// # Errors
     /// A sentence when there is no task that could be told of.
-    pub(super) fn launch_group(
+    pub(in crate::core) fn launch_group(
         &mut self,
         id: &FrameworkId,
         pool: &mut Pool,
@@ -316,7 +317,7 @@ impl Core {
             .sum()
     }
 
-    pub(super) fn refuse_task(
+    pub(in crate::core) fn refuse_task(
         &mut self,
         id: &FrameworkId,
         agent: &AgentId,
@@ -359,7 +360,7 @@ impl Core {
 
     /// Whether a task lives under the id of one that is not launched. In Mesos its framework hears
     /// TASK_ERROR then, and takes the living one for dead; with native semantics the call is rejected.
-    pub(super) fn refuse_namesake(
+    pub(in crate::core) fn refuse_namesake(
         &mut self,
         id: &FrameworkId,
         task: &mesos::TaskId,
@@ -400,7 +401,7 @@ impl Core {
 impl Pool {
     /// Takes what a task needs; what there was of it. Of shared volumes there may be no copy left,
     /// and yet the task gets one.
-    pub(in super::super) fn take(&mut self, resources: &Resources) -> Resources {
+    pub(in crate::core) fn take(&mut self, resources: &Resources) -> Resources {
         let mut backed = resources.clone();
         for shortfall in self.rest.shortfalls(resources) {
             backed = backed.filter(|name, lot| *name != shortfall.name || *lot != shortfall.lot);

@@ -10,7 +10,8 @@ use allotment_proto::scheduler::call::RejectedTask;
 use allotment_types::FrameworkId;
 
 use super::super::Core;
-use super::accept::{Pool, truncated};
+use super::super::text::truncated;
+use super::accept::Pool;
 
 /// The longest operation id, in bytes.
 const ID_LEN_MAX: usize = 255;

@@ -13,14 +13,15 @@ use allotment_types::{
 };
 use prost::Message;
 
-use super::super::accept::{Pool, truncated};
-use super::super::operations::{Partial, whole};
 use super::size;
 use crate::core::agents::agent::Agent;
 use crate::core::agents::equivalence::{self, Difference};
 use crate::core::agents::executors;
 use crate::core::agents::executors::Executor;
+use crate::core::frameworks::accept::Pool;
 use crate::core::frameworks::framework::Framework;
+use crate::core::offers::operations::{Partial, whole};
+use crate::core::text::truncated;
 
 /// The longest task name, in bytes.
 const NAME_MAX: usize = 4096;

@@ -7,7 +7,7 @@ use allotment_proto::convert::variable_from_wire;
 use allotment_proto::mesos::{self, check_info, health_check, volume};
 use allotment_types::{Name, Resources};
 
-use crate::core::offers::accept::truncated;
+use crate::core::text::truncated;
 
 pub(super) fn task(info: &mesos::TaskInfo, resources: &Resources) -> Result<(), String> {
     let grace = info.kill_policy.and_then(|policy| policy.grace_period);
