@@ -30,7 +30,7 @@ impl Core {
             // agents/register.rs finds who speaks; then `on_said` below.
             Input::AgentMessage { conn, message } => self.on_agent_message(conn, message),
             // network/
-            Input::Masters { addresses } => self.on_masters(&addresses),
+            Input::Masters { addresses } => self.network.on_masters(&addresses),
             // Below: people, and frameworks' stores.
             Input::Request { id, request } => {
                 let reply = self.on_request(request);
@@ -49,8 +49,13 @@ impl Core {
             // That it was heard is noted by now.
             Said::Pong(pong) => self.on_pong(agent, pong.sequence),
             // network/
-            Said::Network(report) => self.on_network_report(conn, agent, report),
-            Said::NetworkApplied(applied) => self.on_network_applied(agent, applied.revision),
+            Said::Network(report) => self.update_network(|network, cluster| {
+                network.on_network_report(cluster, conn, agent, report)
+            }),
+            Said::NetworkApplied(applied) => self.update_network(|network, cluster| {
+                network.on_network_applied(cluster, agent, applied.revision)
+            }),
+            // tasks/updates.rs
             Said::LatestStatus(latest) => self.on_latest_status(agent, &latest),
             // agents/executors.rs
             Said::ExecutorEnded(ended) => self.on_executor_ended(agent, &ended),
@@ -104,11 +109,15 @@ impl Core {
             Type::Request => {
                 // network/tasks.rs
                 if let Some(readiness) = &call.readiness {
-                    self.on_readiness(id, readiness)?;
+                    self.update_network(|network, cluster| {
+                        network.on_readiness(cluster, id, readiness)
+                    })?;
                 }
                 // network/declared/
                 if let Some(declaration) = call.declaration {
-                    self.on_declaration(id, *declaration)?;
+                    self.update_network(|network, cluster| {
+                        network.on_declaration(cluster, id, *declaration)
+                    })?;
                 }
                 if call.statement.is_none() || self.allocator.plan_settings().is_none() {
                     self.on_request_call(
@@ -198,9 +207,9 @@ impl Core {
             // demand/pools.rs
             Request::SyncPools(request) => self.sync_pools(*request).map(Reply::Pools),
             // network/view.rs
-            Request::GetNetwork(request) => {
-                Ok(Reply::Network(Box::new(self.network_view(&request))))
-            }
+            Request::GetNetwork(request) => Ok(Reply::Network(Box::new(
+                self.network.network_view(self.tables(), &request),
+            ))),
             // out.rs
             Request::Events(request) => Ok(Reply::Events(if request.replay {
                 self.out.recent_events()
@@ -279,7 +288,7 @@ impl Core {
             Timer::RepeatOperations => self.on_repeat_operations(),
             // agents/gone.rs
             Timer::Drained(id) => self.on_drained(&id),
-            // network/peers.rs
+            // routing/network.rs
             Timer::NetworkReport(conn) => self.on_network_report_overdue(conn),
             // operator/
             Timer::DrainDeadline(id) => self.drain(&id),

@@ -29,6 +29,7 @@ pub mod registry;
 mod routing;
 pub mod state;
 mod store;
+mod tables;
 mod tasks;
 mod text;
 mod timers;
@@ -63,6 +64,7 @@ use operator::shares::Shares;
 use out::{About, Out};
 use registry::{Record, Registry};
 use store::Store;
+use tables::ClusterTables;
 use tasks::task;
 use timers::{Timer, Timers};
 pub(crate) use views::activity::ActivityCounts;
@@ -169,7 +171,11 @@ impl Core {
             now,
         );
         let mut core = Self {
-            network: Network::new(&config.network, store.entries(network::NAMESPACE)),
+            network: Network::new(
+                &config.network,
+                config.info.port,
+                store.entries(network::NAMESPACE),
+            ),
             offers: Offers::new(&config),
             demand: Demand::new(registry.preemption.as_ref(), config.preempt_after),
             config,
@@ -236,6 +242,10 @@ impl Core {
             ),
         );
         core
+    }
+
+    const fn tables(&self) -> ClusterTables<'_> {
+        ClusterTables::new(self.out.now, &self.agents, &self.frameworks)
     }
 
     fn recover_framework(&mut self, id: FrameworkId, record: registry::FrameworkRecord) {

@@ -96,7 +96,7 @@ impl Core {
         self.timers.set(until, Timer::AgentSilent(id.clone()));
         self.allocator.set_agent_active(id, false);
         self.rescind_offers_of_agent(id);
-        self.unsubscribe_peer(id);
+        self.update_network(|network, cluster| network.unsubscribe_peer(cluster, id));
         self.review_agents_soon();
     }
 
@@ -139,7 +139,7 @@ impl Core {
         }
         self.release_executors(id);
         self.rescind_inverse_offers_of_agent(id);
-        self.withdraw_peer(id);
+        self.update_network(|network, cluster| network.withdraw_peer(cluster, id));
         self.allocator.remove_agent(id);
         if let Some(agent) = self.agents.get_mut(id) {
             agent.reset_revocable();
@@ -290,7 +290,7 @@ impl Core {
         }
         self.release_executors(id);
         self.rescind_inverse_offers_of_agent(id);
-        self.forget_peer(id);
+        self.update_network(|network, cluster| network.forget_peer(cluster, id));
         self.allocator.remove_agent(id);
     }
 
@@ -312,7 +312,7 @@ impl Core {
             self.forget_task(&framework, &task);
         }
         self.agents.remove(id);
-        self.forget_peer(id);
+        self.update_network(|network, cluster| network.forget_peer(cluster, id));
         self.out.persist(Record::AgentRemoved(id.to_string()));
         self.out.publish(
             "agent-forgotten",

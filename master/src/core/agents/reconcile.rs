@@ -108,7 +108,7 @@ impl Core {
             self.allocator.add_framework(&id, framework.spec());
             self.allocator.deactivate_framework(&id);
             self.frameworks.insert(id.clone(), framework);
-            self.note_framework_names(&id);
+            self.update_network(|network, cluster| network.note_framework_names(cluster, &id));
             self.framework_changed(Change::FrameworkAdded, &id);
         }
     }
@@ -267,7 +267,6 @@ impl Core {
             policy: reported.policy,
             owner: reported.owner,
             details: reported.details,
-            member: None,
         };
         task.note_reported_lifecycle(&task.details.clone());
         framework.tasks.insert(task_id.clone(), task);

@@ -148,7 +148,7 @@ impl Core {
         let mut returned = false;
         if known {
             returned = self.close_previous_session(&id);
-            self.unsubscribe_peer(&id);
+            self.update_network(|network, cluster| network.unsubscribe_peer(cluster, &id));
             self.rescind_offers_of_agent(&id);
             self.end_missing_tasks(&id, &registration.tasks);
         }
@@ -180,9 +180,11 @@ impl Core {
         let unknown = self.reconcile_tasks(&id, tasks, returned);
         self.reconcile_executors(&id, executors);
         for (key, details) in details {
-            self.on_task_reported(&id, &key, &details);
+            self.update_network(|network, cluster| {
+                network.on_task_reported(cluster, &id, &key, &details)
+            });
         }
-        self.add_peer(conn, &id);
+        self.update_network(|network, cluster| network.add_peer(cluster, conn, &id));
         self.give_to_allocator(&id);
         let Some(agent) = self.agents.get_mut(&id) else {
             return;

@@ -269,7 +269,9 @@ impl Core {
             .agents
             .get(&task.agent)
             .is_some_and(|a| a.session().is_some());
-        if task.member.is_none() || !self.withdraw_before_kill(id, task_id) {
+        let is_delayed = self
+            .update_network(|network, cluster| network.withdraw_before_kill(cluster, id, task_id));
+        if !is_delayed {
             self.send_kill(id, task_id);
         }
         is_connected

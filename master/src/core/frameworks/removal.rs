@@ -105,7 +105,7 @@ impl Core {
         self.withdraw_inverse_offers_of_framework(id);
         self.forget_operations(id);
         self.framework_removed(id);
-        self.review_declarer(id);
+        self.update_network(|network, cluster| network.review_declarer(cluster, id));
         self.shut_down_executors_of(id);
         self.kill_all_tasks(id);
     }
@@ -153,7 +153,7 @@ impl Core {
             return;
         };
         self.allocator.remove_framework(id);
-        self.note_framework_names(id);
+        self.update_network(|network, cluster| network.note_framework_names(cluster, id));
         self.completed.push_back(Completed {
             id: id.clone(),
             row: state::framework_row(&framework),

@@ -142,7 +142,7 @@ impl Core {
             true => Change::FrameworkUpdated,
             false => Change::FrameworkAdded,
         };
-        self.note_framework_names(&id);
+        self.update_network(|network, cluster| network.note_framework_names(cluster, &id));
         self.framework_changed(change, &id);
         self.offers.want_round();
         Ok(())
@@ -309,7 +309,7 @@ impl Core {
         for number in gone {
             self.rescind_offer(number);
         }
-        self.note_framework_names(id);
+        self.update_network(|network, cluster| network.note_framework_names(cluster, id));
         self.framework_changed(Change::FrameworkUpdated, id);
         self.offers.want_round();
         Ok(())

@@ -6,14 +6,16 @@ use allotment_proto::mesos;
 use allotment_proto::network::PUBLISH;
 use allotment_types::FrameworkId;
 
-use super::super::Core;
 use super::super::agents::agent::Agent;
+use super::super::tables::ClusterTables;
+use super::Network;
 use super::labels::{self, Frontend};
 use super::member::service_membership;
 
-impl Core {
+impl Network {
     pub(in super::super) fn check_published_ports(
         &self,
+        cluster: ClusterTables<'_>,
         id: &FrameworkId,
         task: &mesos::TaskInfo,
     ) -> Result<(), String> {
@@ -25,14 +27,14 @@ impl Core {
             return Ok(());
         };
         let unpublishable = |why| format!("the task cannot publish ports, because {why}");
-        let domain = self.network.domains.own(id).map_err(unpublishable)?;
+        let domain = self.domains.own(id).map_err(unpublishable)?;
         let asked = service_membership(&service, domain).map_err(unpublishable)?;
-        let services = &self.network.services;
+        let services = &self.services;
         for port in asked.ports {
             services.may_publish(port, &asked.service, domain)?;
             // An agent that joins later must not stop a running service from replacing its tasks.
             if services.publisher(port) != Some(&asked.service)
-                && let Some(clash) = self.port_clash(port)
+                && let Some(clash) = self.port_clash(cluster, port)
             {
                 return Err(clash);
             }
@@ -41,15 +43,15 @@ impl Core {
     }
 
     /// Why agents cannot listen on a published port.
-    pub(super) fn port_clash(&self, port: Frontend) -> Option<String> {
+    pub(super) fn port_clash(&self, cluster: ClusterTables<'_>, port: Frontend) -> Option<String> {
         let taken = |by: &str| format!("port {port} is used by {by}; publish another port");
-        if port.is_udp && port.port == u32::from(self.config.network.tunnel_port) {
+        if port.is_udp && port.port == u32::from(self.config.tunnel_port) {
             return Some(taken("the tunnel between agents"));
         }
-        if !port.is_udp && port.port == self.config.info.port {
+        if !port.is_udp && port.port == self.master_port {
             return Some(taken("the masters"));
         }
-        if let Some(clash) = self.network.domains.component_clash(port) {
+        if let Some(clash) = self.domains.component_clash(port) {
             return Some(clash);
         }
         let clash = |agent: &Agent| {
@@ -67,7 +69,8 @@ impl Core {
                 agent.hostname
             ))
         };
-        self.agents
+        cluster
+            .agents
             .values()
             .filter(|agent| agent.is_allocatable())
             .find_map(clash)

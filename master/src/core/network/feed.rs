@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_proto::allot;
-use allotment_proto::allot::master_message::Message;
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 use prost::Message as _;
 
-use super::super::Core;
 use super::super::io::ConnId;
+use super::super::tables::ClusterTables;
+use super::Network;
 use super::table::Table;
-use super::{TaskKey, range_to_wire};
+use super::{NetworkAction, TaskKey, range_to_wire};
 
 /// The least time between two batches. A change after a quiet time goes out at once.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
@@ -113,27 +113,27 @@ impl Feed {
     }
 }
 
-impl Core {
+impl Network {
     /// Sends a batch of changes and the waiting snapshots, if that is due.
-    pub(super) fn flush_network(&mut self) {
-        let (network, now) = (&mut self.network, self.out.now);
-        let (feed, table) = (&mut network.feed, &mut network.table);
+    pub(in super::super) fn flush_network(&mut self, cluster: ClusterTables<'_>) {
+        let now = cluster.now;
+        let (feed, table) = (&mut self.feed, &mut self.table);
         if feed.next_flush(table).is_none_or(|at| at > now) {
             return;
         }
         feed.flushed_at = now;
         feed.revision += 1;
         let revision = feed.revision;
-        let config = &self.config.network;
+        let config = &self.config;
         let mut send = |id: &AgentId,
                         to: &mut Subscriber,
                         updates: &[allot::NetworkUpdate],
                         configure: bool| {
             let mut settings = configure.then(|| allot::NetworkSettings {
-                zones: network.declared.names().cloned().collect(),
+                zones: self.declared.names().cloned().collect(),
                 agent_id: id.to_string(),
-                subnet: network.subnets.assigned(id).map(range_to_wire),
-                vip_ranges: (config.vip_ranges().chain(network.declared.ranges()))
+                subnet: self.subnets.assigned(id).map(range_to_wire),
+                vip_ranges: (config.vip_ranges().chain(self.declared.ranges()))
                     .map(range_to_wire)
                     .collect(),
                 tunnel_port: config.tunnel_port.into(),
@@ -141,7 +141,8 @@ impl Core {
             for update in updates {
                 let mut update = update.clone();
                 update.settings = settings.take();
-                self.out.send_agent(to.conn, Message::Network(update));
+                self.actions
+                    .push_back(NetworkAction::SendUpdate(to.conn, Box::new(update)));
             }
             to.sent = revision;
         };
@@ -167,28 +168,36 @@ impl Core {
         }
     }
 
-    pub(in super::super) fn on_network_applied(&mut self, id: &AgentId, revision: u64) {
-        let feed = &mut self.network.feed;
+    pub(in super::super) fn on_network_applied(
+        &mut self,
+        cluster: ClusterTables<'_>,
+        id: &AgentId,
+        revision: u64,
+    ) {
+        let feed = &mut self.feed;
         let Some(subscriber) = feed.subscribers.get_mut(id) else {
             return;
         };
         feed.progress.remove(&(subscriber.applied, id.clone()));
         subscriber.applied = revision.clamp(subscriber.applied, subscriber.sent);
         feed.progress.insert((subscriber.applied, id.clone()));
-        self.send_due_kills();
+        self.send_due_kills(cluster);
     }
 
     /// Withdraws a task that has a pending kill. Returns whether the kill has to wait.
     pub(in super::super) fn withdraw_before_kill(
         &mut self,
+        cluster: ClusterTables<'_>,
         id: &FrameworkId,
         task: &TaskId,
     ) -> bool {
-        self.refresh_endpoint(id, task);
-        let found = self.frameworks.get(id).and_then(|f| f.tasks.get(task));
-        let withdrawal = found.and_then(|task| task.member.as_ref()?.withdrawal);
-        let feed = &mut self.network.feed;
-        let Some((revision, until)) = withdrawal.filter(|w| feed.is_pending(*w, self.out.now))
+        self.refresh_endpoint(cluster, id, task);
+        let withdrawal = self
+            .members
+            .get(id, task)
+            .and_then(|member| member.withdrawal);
+        let feed = &mut self.feed;
+        let Some((revision, until)) = withdrawal.filter(|w| feed.is_pending(*w, cluster.now))
         else {
             return false;
         };
@@ -197,20 +206,15 @@ impl Core {
         true
     }
 
-    pub(super) fn send_due_kills(&mut self) {
-        while let Some((revision, until, _)) = self.network.feed.kills.first()
-            && !self
-                .network
-                .feed
-                .is_pending((*revision, *until), self.out.now)
-            && let Some((.., (framework, task))) = self.network.feed.kills.pop_first()
+    pub(in super::super) fn send_due_kills(&mut self, cluster: ClusterTables<'_>) {
+        while let Some((revision, until, _)) = self.feed.kills.first()
+            && !self.feed.is_pending((*revision, *until), cluster.now)
+            && let Some((.., (framework, task))) = self.feed.kills.pop_first()
         {
-            let found = self
-                .frameworks
-                .get(&framework)
-                .and_then(|f| f.tasks.get(&task));
+            let found = cluster.task(&framework, &task);
             if found.is_some_and(|task| !task.is_terminal()) {
-                self.send_kill(&framework, &task);
+                self.actions
+                    .push_back(NetworkAction::SendKill(framework, task));
             }
         }
     }

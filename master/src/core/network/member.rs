@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::{convert, network};
-use allotment_types::Timestamp;
+use allotment_types::{FrameworkId, TaskId, Timestamp};
 
 use super::domains::Domains;
 use super::labels::{Frontend, ServiceLabels, Vip};
@@ -27,7 +27,7 @@ pub(super) enum Stage {
 }
 
 #[derive(Debug)]
-pub(in super::super) struct Member {
+pub(super) struct Member {
     /// The key of its endpoint.
     pub(super) id: String,
     pub(super) spec: Spec,
@@ -46,6 +46,42 @@ pub(in super::super) struct Member {
     pub(super) problems: Vec<Problem>,
     /// The revision that withdraws it as a backend, and until when a kill waits for that.
     pub(super) withdrawal: Option<(u64, Timestamp)>,
+}
+
+/// The members, by framework and task. An entry is removed together with its task.
+#[derive(Debug, Default)]
+pub(super) struct MemberTable(BTreeMap<FrameworkId, BTreeMap<TaskId, Box<Member>>>);
+
+impl MemberTable {
+    pub(super) fn get(&self, framework: &FrameworkId, task: &TaskId) -> Option<&Member> {
+        Some(self.0.get(framework)?.get(task)?)
+    }
+
+    pub(super) fn get_mut(
+        &mut self,
+        framework: &FrameworkId,
+        task: &TaskId,
+    ) -> Option<&mut Member> {
+        Some(self.0.get_mut(framework)?.get_mut(task)?)
+    }
+
+    pub(super) fn insert(&mut self, (framework, task): TaskKey, member: Box<Member>) {
+        self.0.entry(framework).or_default().insert(task, member);
+    }
+
+    pub(super) fn remove(&mut self, framework: &FrameworkId, task: &TaskId) {
+        if let Some(members) = self.0.get_mut(framework)
+            && members.remove(task).is_some()
+            && members.is_empty()
+        {
+            self.0.remove(framework);
+        }
+    }
+
+    /// The tasks of a framework that are members.
+    pub(super) fn tasks_of(&self, framework: &FrameworkId) -> impl Iterator<Item = &TaskId> {
+        self.0.get(framework).into_iter().flat_map(BTreeMap::keys)
+    }
 }
 
 /// Why an endpoint is not known to be ready.

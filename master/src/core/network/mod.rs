@@ -9,6 +9,9 @@
 //! - `table`: the rows and their changes. `feed`: subscribers, batches and delayed kills.
 //! - `durable`: the format in the store. `view`: the operator's view, and problems.
 //!
+//! [`Network`] reads agents, frameworks and tasks through [`ClusterTables`], and queues a
+//! [`NetworkAction`] for everything that must happen outside it.
+//!
 //! Handlers only mark what they changed, and `Core::settle_network` derives the rest at the end of
 //! each step. See `docs/design/service-network.md`.
 
@@ -28,27 +31,30 @@ mod spec;
 mod subnets;
 mod table;
 mod tasks;
+#[cfg(test)]
+mod tests;
 mod view;
 mod vips;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
 
-use allotment_proto::allot;
+use allotment_proto::{allot, scheduler};
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 use ipnet::Ipv4Net;
 
-use super::Core;
 use super::agents::agent::AgentState;
-use super::out::About;
+use super::io::{ConnId, Refusal};
 use super::registry::Namespace;
+use super::tables::ClusterTables;
+use super::timers::Timer;
 use declared::Declarations;
 use domains::Domains;
 pub use durable::NAMESPACE;
 use durable::Writes;
 use feed::Feed;
 pub(super) use labels::value as label_value;
-pub(super) use member::Member;
+use member::MemberTable;
 use services::Services;
 use subnets::Subnets;
 use table::Table;
@@ -99,8 +105,34 @@ impl Problem {
     }
 }
 
+/// A decision of the network, for its caller to carry out.
+#[derive(Debug)]
+pub(super) enum NetworkAction {
+    /// Send a part of the endpoint table to an agent.
+    SendUpdate(ConnId, Box<allot::NetworkUpdate>),
+    /// Send a framework the problems of its declared services.
+    SendProblems(ConnId, Box<scheduler::Event>),
+    /// Publish a cluster event of the kind [`PROBLEM_EVENT`].
+    PublishProblem {
+        agent: Option<AgentId>,
+        task: Option<TaskKey>,
+        message: String,
+    },
+    /// Send the kill that waited for the withdrawal of this task.
+    SendKill(FrameworkId, TaskId),
+    SetTimer(Timestamp, Timer),
+    CancelTimer(Timestamp, Timer),
+}
+
+/// The endpoint table, and the state from which it is derived.
 #[derive(Debug)]
 pub(super) struct Network {
+    config: NetworkConfig,
+    /// The TCP port of the masters, which no service may publish.
+    master_port: u32,
+    members: MemberTable,
+    /// Decisions that the caller has not collected yet, oldest first.
+    actions: VecDeque<NetworkAction>,
     domains: Domains,
     services: Services,
     declared: Declarations,
@@ -120,9 +152,13 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub(super) fn new(config: &NetworkConfig, stored: &Namespace) -> Self {
+    pub(super) fn new(config: &NetworkConfig, master_port: u32, stored: &Namespace) -> Self {
         let mut services = Services::load(config, stored);
         Self {
+            config: config.clone(),
+            master_port,
+            members: MemberTable::default(),
+            actions: VecDeque::new(),
             domains: Domains::load(stored),
             declared: Declarations::load(stored, &mut services),
             services,
@@ -138,7 +174,12 @@ impl Network {
         }
     }
 
-    /// When [`Core::on_network_time`] next has work.
+    /// The oldest decision that is not carried out yet. Drain these after every call.
+    pub(super) fn poll_action(&mut self) -> Option<NetworkAction> {
+        self.actions.pop_front()
+    }
+
+    /// When `Core::on_network_time` next has work.
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         let due = [
             self.feed.next_flush(&self.table),
@@ -150,124 +191,116 @@ impl Network {
     }
 }
 
-impl Core {
+impl Network {
     /// Builds the table from the registry, once frameworks and agents are recovered.
-    pub(super) fn recover_network(&mut self) {
-        let network = &mut self.network;
-        for agent in self.agents.values() {
+    pub(super) fn recover_network(
+        &mut self,
+        cluster: ClusterTables<'_>,
+        master_hostname: Option<&str>,
+    ) {
+        for agent in cluster.agents.values() {
             if matches!(agent.state, AgentState::Recovering { .. }) {
-                network.awaited.insert(agent.id.clone());
+                self.awaited.insert(agent.id.clone());
             } else {
-                network.table.remove_peer(&agent.id);
+                self.table.remove_peer(&agent.id);
             }
         }
-        if network.awaited.is_empty() {
-            network.table.complete();
-            network.services.on_complete();
+        if self.awaited.is_empty() {
+            self.table.complete();
+            self.services.on_complete();
         }
         // An older leader may have removed agents, and left their subnets.
-        network.subnets.retain(|id| self.agents.contains_key(id));
-        let frameworks = self.frameworks.values();
-        network
-            .domains
-            .recover(frameworks.map(|f| (&f.id, &f.info)));
-        let host = self.config.info.hostname.iter().cloned();
-        network
-            .table
+        self.subnets.retain(|id| cluster.agents.contains_key(id));
+        let frameworks = cluster.frameworks.values();
+        self.domains.recover(frameworks.map(|f| (&f.id, &f.info)));
+        let host = master_hostname.into_iter().map(str::to_owned);
+        self.table
             .set_record("leader.mesos", host.clone().collect());
-        network.table.set_record("master.mesos", host.collect());
-        self.recover_declarations();
-        self.settle_network();
+        self.table.set_record("master.mesos", host.collect());
+        self.recover_declarations(cluster);
     }
 
     /// `addresses` has the `host:port` of each master.
     pub(super) fn on_masters(&mut self, addresses: &[String]) {
         let hosts = addresses.iter().filter_map(|at| domains::host_of(at));
         let hosts = Vec::from_iter(BTreeSet::from_iter(hosts));
-        self.network.table.set_record("master.mesos", hosts);
+        self.table.set_record("master.mesos", hosts);
     }
 
     /// A framework has subscribed, changed or ended.
-    pub(super) fn note_framework_names(&mut self, id: &FrameworkId) {
-        let info = self.frameworks.get(id).map(|framework| &framework.info);
-        self.network.domains.set(id, info);
-        self.review_declarer(id);
+    pub(super) fn note_framework_names(&mut self, cluster: ClusterTables<'_>, id: &FrameworkId) {
+        let info = cluster.frameworks.get(id).map(|framework| &framework.info);
+        self.domains.set(id, info);
+        self.review_declarer(cluster, id);
     }
 
-    pub(super) fn on_network_time(&mut self) {
-        self.run_slow_lane();
-        self.network.services.expire(self.out.now);
-        self.settle_network();
-        self.flush_network();
-        self.send_due_kills();
+    /// Names the plain tasks that are due, and releases expired services.
+    pub(super) fn on_network_time(&mut self, cluster: ClusterTables<'_>) {
+        self.run_slow_lane(cluster);
+        self.services.expire(cluster.now);
     }
 
-    /// Derives what follows from the changes of this step, and persists it.
-    pub(super) fn settle_network(&mut self) {
-        let network = &mut self.network;
-        let renamed = (network.domains).settle(&mut network.table, &mut network.writes);
+    /// Updates the table after changes. [`Self::take_commit`] then returns the writes to persist.
+    pub(super) fn settle_network(&mut self, cluster: ClusterTables<'_>) {
+        let renamed = self.domains.settle(&mut self.table, &mut self.writes);
         for id in renamed {
-            let tasks = self.frameworks.get(&id).into_iter().flat_map(|f| &f.tasks);
-            let members = tasks.filter(|(_, task)| task.member.is_some());
-            for task in Vec::from_iter(members.map(|(task, _)| task.clone())) {
-                self.rejoin(&id, &task);
+            for task in Vec::from_iter(self.members.tasks_of(&id).cloned()) {
+                self.rejoin(cluster, &id, &task);
             }
         }
-        if std::mem::take(&mut self.network.declared.has_released) {
-            self.retry_after_release();
+        if std::mem::take(&mut self.declared.has_released) {
+            self.retry_after_release(cluster);
         }
         // Tasks that ask again can change services, but release nothing: this ends in two rounds.
-        while self.network.services.is_unsettled() {
-            let network = &mut self.network;
-            let settled =
-                (network.services).settle(self.out.now, &mut network.table, &mut network.writes);
+        while self.services.is_unsettled() {
+            let settled = self
+                .services
+                .settle(cluster.now, &mut self.table, &mut self.writes);
             for (framework, task) in settled.outdated {
-                self.refresh_endpoint(&framework, &task);
+                self.refresh_endpoint(cluster, &framework, &task);
             }
             if settled.has_released {
-                self.retry_after_release();
+                self.retry_after_release(cluster);
             }
         }
-        self.settle_peers();
-        self.commit_network();
-        self.report_declared();
+        self.settle_peers(cluster);
     }
 
     /// A port or a virtual IP has become free.
-    fn retry_after_release(&mut self) {
-        self.retry_declared();
-        for (framework, task) in self.network.troubled.clone() {
-            self.rejoin(&framework, &task);
+    fn retry_after_release(&mut self, cluster: ClusterTables<'_>) {
+        self.retry_declared(cluster);
+        for (framework, task) in self.troubled.clone() {
+            self.rejoin(cluster, &framework, &task);
         }
     }
 
-    fn commit_network(&mut self) {
-        while let Some(operations) = self.network.writes.take_batch() {
-            let commit = allot::StoreCommitRequest {
-                namespace: NAMESPACE.to_owned(),
-                operations,
-            };
-            let Err(refusal) = self.on_store_commit(commit) else {
-                continue;
-            };
-            let message = format!(
-                "virtual IPs and subnets may change at the next failover, because the registry \
-                 rejected them ({refusal}); remove services, and restart the leading master"
-            );
-            if self
-                .network
-                .store_failure
-                .replace(message.clone())
-                .is_none()
-            {
-                self.out.publish(PROBLEM_EVENT, About::default(), message);
-            }
+    /// The next batch of writes for the store.
+    pub(super) fn take_commit(&mut self) -> Option<allot::StoreCommitRequest> {
+        let operations = self.writes.take_batch()?;
+        Some(allot::StoreCommitRequest {
+            namespace: NAMESPACE.to_owned(),
+            operations,
+        })
+    }
+
+    /// The store rejected a batch. Only the first failure is announced.
+    pub(super) fn on_commit_refused(&mut self, refusal: &Refusal) {
+        let message = format!(
+            "virtual IPs and subnets may change at the next failover, because the registry \
+             rejected them ({refusal}); remove services, and restart the leading master"
+        );
+        if self.store_failure.replace(message.clone()).is_none() {
+            self.actions.push_back(NetworkAction::PublishProblem {
+                agent: None,
+                task: None,
+                message,
+            });
         }
     }
 }
 
 /// The kind of the cluster event that announces a [`Problem`].
-const PROBLEM_EVENT: &str = "network-problem";
+pub(super) const PROBLEM_EVENT: &str = "network-problem";
 
 fn range_to_wire(range: Ipv4Net) -> allot::Ipv4Range {
     allot::Ipv4Range {

@@ -8,22 +8,24 @@ use allotment_proto::allot::{
 };
 use allotment_types::Timestamp;
 
-use super::super::Core;
 use super::super::agents::agent::Agent;
+use super::super::tables::ClusterTables;
 use super::super::tasks::task::Task;
 use super::super::views::count;
 use super::super::views::metrics::NetworkMetrics;
+use super::Network;
 use super::member::{Member, Unready};
 use super::service::Service;
 use super::tasks::PLAIN_ENDPOINTS_MAX;
 use super::{TaskKey, labels, range_from_wire};
 
-impl Core {
+impl Network {
     pub(in super::super) fn network_view(
         &self,
+        cluster: ClusterTables<'_>,
         request: &allot::GetNetworkRequest,
     ) -> allot::NetworkView {
-        let config = &self.config.network;
+        let config = &self.config;
         let mut view = allot::NetworkView {
             vip_ranges: config.vip_ranges().map(|range| range.to_string()).collect(),
             tunnel_port: config.tunnel_port.into(),
@@ -32,73 +34,76 @@ impl Core {
         let asked = request.service.as_deref().map(str::to_ascii_lowercase);
         let asked = asked.as_deref().map(|asked| asked.trim_end_matches('.'));
         let mut troubled = match asked {
-            None => self.network.troubled.iter().collect(),
+            None => self.troubled.iter().collect(),
             Some(_) => BTreeSet::new(),
         };
-        for (name, service) in self.network.services.iter() {
-            let mut shown = self.service_view(name, service);
+        for (name, service) in self.services.iter() {
+            let mut shown = self.service_view(cluster, name, service);
             if let Some(asked) = asked {
                 if !is_meant(&shown, asked) {
                     continue;
                 }
-                let members = self.members(service);
+                let members = self.members(cluster, service);
                 shown.endpoints = members
-                    .map(|found| self.endpoint_view(service, found))
+                    .map(|found| self.endpoint_view(cluster, service, found))
                     .collect();
                 troubled.extend(&service.members);
             }
             view.problems
-                .extend(self.service_problems(&shown, service, asked.is_some()));
+                .extend(self.service_problems(cluster, &shown, service, asked.is_some()));
             view.services.push(shown);
         }
-        view.problems.extend(self.task_problems(troubled));
-        self.add_declared(&mut view, asked);
+        view.problems.extend(self.task_problems(cluster, troubled));
+        self.add_declared(cluster, &mut view, asked);
         if asked.is_none() {
-            view.agents = self
+            view.agents = cluster
                 .agents
                 .values()
                 .map(|agent| self.peer_view(agent))
                 .collect();
-            view.problems.splice(..0, self.cluster_problems());
+            view.problems.splice(..0, self.cluster_problems(cluster));
         }
         view
     }
 
-    pub(in super::super) fn network_metrics(&self) -> NetworkMetrics {
-        let used = || {
-            self.network
-                .services
-                .iter()
-                .filter(|(_, s)| !s.members.is_empty())
-        };
+    pub(in super::super) fn network_metrics(&self, cluster: ClusterTables<'_>) -> NetworkMetrics {
+        let used = || self.services.iter().filter(|(_, s)| !s.members.is_empty());
         let is_down = |service: &Service| {
-            self.members(service)
+            self.members(cluster, service)
                 .all(|(_, task, member)| !may_serve(task, member))
         };
         NetworkMetrics {
-            agents: count(self.network.feed.n_subscribers()).into(),
-            endpoints: count(self.network.table.n_endpoints()).into(),
+            agents: count(self.feed.n_subscribers()).into(),
+            endpoints: count(self.table.n_endpoints()).into(),
             services: count(used().count()).into(),
             services_unready: count(used().filter(|(_, s)| is_down(s)).count()).into(),
         }
     }
 
-    fn find_member<'a>(&'a self, key: &'a TaskKey) -> Option<Found<'a>> {
-        let task = self.frameworks.get(&key.0)?.tasks.get(&key.1)?;
-        Some((key, task, task.member.as_deref()?))
+    fn find_member<'a>(
+        &'a self,
+        cluster: ClusterTables<'a>,
+        key: &'a TaskKey,
+    ) -> Option<Found<'a>> {
+        let task = cluster.task(&key.0, &key.1)?;
+        Some((key, task, self.members.get(&key.0, &key.1)?))
     }
 
-    fn members<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = Found<'a>> {
+    fn members<'a>(
+        &'a self,
+        cluster: ClusterTables<'a>,
+        service: &'a Service,
+    ) -> impl Iterator<Item = Found<'a>> {
         service
             .members
             .iter()
-            .filter_map(|key| self.find_member(key))
+            .filter_map(move |key| self.find_member(cluster, key))
     }
 
     fn peer_view(&self, agent: &Agent) -> NetworkAgentView {
-        let row = self.network.table.peer(&agent.id);
+        let row = self.table.peer(&agent.id);
         let subnet = row.and_then(|row| range_from_wire(row.subnet.as_ref()?));
-        let table = match self.network.feed.is_current(&agent.id) {
+        let table = match self.feed.is_current(&agent.id) {
             Some(true) => "current",
             Some(false) => "updating",
             None if agent.session().is_none() => "disconnected",
@@ -109,17 +114,22 @@ impl Core {
             hostname: agent.hostname.to_string(),
             address: row.and_then(|row| row.address).map(dotted),
             subnet: subnet
-                .or_else(|| self.network.subnets.get(&agent.id)?.subnet())
+                .or_else(|| self.subnets.get(&agent.id)?.subnet())
                 .map(|s| s.to_string()),
             has_tunnel: row.is_some_and(allot::NetworkPeer::has_tunnel),
             table: table.to_owned(),
         }
     }
 
-    fn service_view(&self, name: &str, service: &Service) -> NetworkServiceView {
+    fn service_view(
+        &self,
+        cluster: ClusterTables<'_>,
+        name: &str,
+        service: &Service,
+    ) -> NetworkServiceView {
         let claim = &service.claim;
         let ready = self
-            .members(service)
+            .members(cluster, service)
             .filter(|(_, task, member)| member.readiness(task.kill.is_some()).is_ok());
         NetworkServiceView {
             name: name.to_owned(),
@@ -140,10 +150,11 @@ impl Core {
 
     fn endpoint_view(
         &self,
+        cluster: ClusterTables<'_>,
         service: &Service,
         (key, task, member): Found<'_>,
     ) -> NetworkEndpointView {
-        let row = self.network.table.endpoint(&member.id);
+        let row = self.table.endpoint(&member.id);
         let is_own = |frontend: &allot::NetworkFrontend| match frontend.is_published() {
             true => service
                 .published()
@@ -157,7 +168,7 @@ impl Core {
             role: task.grant.role.to_string(),
             owner: task.owner.as_deref().map(str::to_owned),
             agent_id: task.agent.to_string(),
-            hostname: (self.agents.get(&task.agent))
+            hostname: (cluster.agents.get(&task.agent))
                 .map(|a| a.hostname.to_string())
                 .unwrap_or_default(),
             address: member.address.map(|address| address.to_string()),
@@ -172,6 +183,7 @@ impl Core {
 
     fn service_problems(
         &self,
+        cluster: ClusterTables<'_>,
         shown: &NetworkServiceView,
         service: &Service,
         is_asked_for: bool,
@@ -181,16 +193,18 @@ impl Core {
             task_id: Some(shown.task_id.clone()),
             ..public_problem(kind, &shown.name, message)
         };
-        let clashes = service.published().filter_map(|port| self.port_clash(port));
+        let clashes = service
+            .published()
+            .filter_map(|port| self.port_clash(cluster, port));
         let mut problems = Vec::from_iter(clashes.map(|clash| problem("port", clash)));
         if self
-            .members(service)
+            .members(cluster, service)
             .any(|(_, task, member)| may_serve(task, member))
         {
             return problems;
         }
         let mut reasons = BTreeMap::new();
-        for (key, task, member) in self.members(service) {
+        for (key, task, member) in self.members(cluster, service) {
             if let Err(why) = member.readiness(task.kill.is_some()) {
                 reasons.entry(why).or_insert((0_usize, &key.1)).0 += 1;
             }
@@ -219,9 +233,16 @@ impl Core {
     }
 
     /// The instances of an app have the same problems, so each is listed once per role.
-    fn task_problems(&self, keys: BTreeSet<&TaskKey>) -> Vec<NetworkProblem> {
+    fn task_problems(
+        &self,
+        cluster: ClusterTables<'_>,
+        keys: BTreeSet<&TaskKey>,
+    ) -> Vec<NetworkProblem> {
         let (mut seen, mut problems) = (BTreeSet::new(), Vec::new());
-        for (key, task, member) in keys.into_iter().filter_map(|key| self.find_member(key)) {
+        for (key, task, member) in keys
+            .into_iter()
+            .filter_map(|key| self.find_member(cluster, key))
+        {
             for problem in &member.problems {
                 if seen.insert((&task.grant.role, &task.name, &problem.message)) {
                     problems.push(NetworkProblem {
@@ -235,21 +256,25 @@ impl Core {
         problems
     }
 
-    fn cluster_problems(&self) -> Vec<NetworkProblem> {
+    fn cluster_problems(&self, cluster: ClusterTables<'_>) -> Vec<NetworkProblem> {
         let mut problems = Vec::new();
-        for agent in self.agents.values().filter(|agent| agent.is_allocatable()) {
-            let entry = self.network.subnets.get(&agent.id);
+        for agent in cluster
+            .agents
+            .values()
+            .filter(|agent| agent.is_allocatable())
+        {
+            let entry = self.subnets.get(&agent.id);
             let reported = entry.iter().flat_map(|entry| &entry.report.problems);
-            let subnet = self.subnet_problem(&agent.id);
+            let subnet = self.subnet_problem(cluster, &agent.id);
             problems
                 .extend(subnet.map(|message| public_problem("subnet", &agent.hostname, message)));
             problems.extend(
                 reported.map(|message| public_problem("agent", &agent.hostname, message.clone())),
             );
         }
-        let failure = self.network.store_failure.clone();
+        let failure = self.store_failure.clone();
         problems.extend(failure.map(|message| public_problem("vip", "cluster", message)));
-        if self.network.table.n_endpoints() >= PLAIN_ENDPOINTS_MAX {
+        if self.table.n_endpoints() >= PLAIN_ENDPOINTS_MAX {
             let message = format!(
                 "the table has {PLAIN_ENDPOINTS_MAX} endpoints, so further tasks without ports \
                  get no names; add discovery info to those that need one"

@@ -3,4 +3,5 @@
 //! Each file builds the inputs of one component, calls it, and carries out its decisions.
 
 mod accounting;
+mod network;
 mod store;

@@ -10,7 +10,6 @@ use allotment_types::{AgentId, ExecutorId, TaskId, Timestamp};
 use bytes::Bytes;
 
 use super::super::frameworks::framework::Capabilities;
-use super::super::network::Member;
 use super::super::views::rows::{Run, Size};
 
 /// The most bytes of details that are kept for an ended task. Tens of thousands are remembered.
@@ -50,8 +49,6 @@ pub(in super::super) struct Task {
     pub(in super::super) owner: Option<Arc<str>>,
     /// See [`allotment_proto::details`].
     pub(in super::super) details: Bytes,
-    /// Its part in the cluster network. A plain task has none at first.
-    pub(in super::super) member: Option<Box<Member>>,
 }
 
 /// A kill that must reach the agent.

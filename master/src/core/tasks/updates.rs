@@ -142,7 +142,10 @@ impl Core {
         task.unacknowledged = !removed;
         task.note_lifecycle(&status);
         task.status = Some(Box::new(status.clone()));
-        let observed = task.member.is_some().then(|| status.clone());
+        let observed = self
+            .network
+            .is_member(&framework_id, &task_id)
+            .then(|| status.clone());
         if removed {
             acknowledge(&mut self.out);
         } else {
@@ -152,8 +155,12 @@ impl Core {
             self.task_changed(Change::TaskUpdated, &framework_id, &task_id);
         }
         match observed {
-            Some(status) => self.observe_status(&framework_id, &task_id, &status),
-            None if latest == TaskState::TaskRunning => self.name_later(&framework_id, &task_id),
+            Some(status) => self.update_network(|network, cluster| {
+                network.observe_status(cluster, &framework_id, &task_id, &status)
+            }),
+            None if latest == TaskState::TaskRunning => self.update_network(|network, cluster| {
+                network.name_later(cluster, &framework_id, &task_id)
+            }),
             None => {}
         }
         if ended {
@@ -161,6 +168,24 @@ impl Core {
         }
         if removed && convert::is_terminal(told) {
             self.forget_task(&framework_id, &task_id);
+        }
+    }
+
+    pub(in super::super) fn on_latest_status(
+        &mut self,
+        agent: &AgentId,
+        latest: &allot::LatestStatus,
+    ) {
+        let framework = FrameworkId::try_from(&latest.framework_id);
+        if let (Ok(id), Ok(task_id)) = (framework, TaskId::try_from(&latest.status.task_id))
+            && let Some(task) =
+                (self.frameworks.get_mut(&id)).and_then(|f| f.tasks.get_mut(&task_id))
+            && task.agent == *agent
+        {
+            task.note_lifecycle(&latest.status);
+            self.update_network(|network, cluster| {
+                network.observe_status(cluster, &id, &task_id, &latest.status)
+            });
         }
     }
 
@@ -173,7 +198,7 @@ impl Core {
             return;
         };
         task.holds = false;
-        let is_member = task.member.is_some();
+
         let grant = &task.grant;
         if let Some(held) = framework.held.get_mut(&grant.role) {
             held.allocated.subtract(&grant.resources);
@@ -196,9 +221,9 @@ impl Core {
                 }
             }
         }
-        if is_member {
-            self.refresh_endpoint(framework_id, task_id);
-        }
+        self.update_network(|network, cluster| {
+            network.refresh_endpoint(cluster, framework_id, task_id)
+        });
     }
 
     /// Moves a task from the live ones to the remembered ones.
@@ -210,6 +235,7 @@ impl Core {
         let Some(task) = framework.tasks.remove(task_id) else {
             return;
         };
+        self.network.on_task_forgotten(framework_id, task_id);
         let removed = framework.is_removed();
         let (mut hostname, mut url) = ("".into(), "".into());
         if let Some(agent) = self.agents.get_mut(&task.agent) {

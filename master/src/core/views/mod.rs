@@ -337,7 +337,7 @@ impl Core {
             uptime_secs: self.out.now.since(self.started_at).as_secs_f64(),
             counters: self.out.counters,
             outstanding_offers: u64::try_from(self.offers.len()).unwrap_or(u64::MAX),
-            network: self.network_metrics(),
+            network: self.network.network_metrics(self.tables()),
             ..Metrics::default()
         };
         for agent in self.agents.values() {

@@ -82,9 +82,7 @@ impl Core {
     }
 
     pub(in super::super) fn hostname(&self, id: &AgentId) -> String {
-        self.agents
-            .get(id)
-            .map_or_else(|| id.to_string(), |a| a.hostname.to_string())
+        self.tables().hostname(id)
     }
 
     fn why_framework(&self, framework: &Framework) -> Vec<String> {
@@ -315,9 +313,7 @@ impl Core {
     }
 
     pub(in super::super) fn framework_name(&self, id: &FrameworkId) -> String {
-        self.frameworks
-            .get(id)
-            .map_or_else(|| id.to_string(), |f| f.info.name.clone())
+        self.tables().framework_name(id)
     }
 
     fn why_task(&self, subject: &str) -> Result<Option<allot::WhyResponse>, Refusal> {

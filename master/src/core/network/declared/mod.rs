@@ -18,8 +18,9 @@ use allotment_proto::allot;
 use allotment_types::{FrameworkId, TaskId};
 use ipnet::Ipv4Net;
 
-use super::super::Core;
 use super::super::registry::Namespace;
+use super::super::tables::ClusterTables;
+use super::Network;
 use super::durable::{self, DeclaredClaim, ZoneClaim};
 use super::services::Services;
 use super::{TaskKey, overlap, range_from_wire, range_to_wire};
@@ -75,7 +76,7 @@ impl Zone {
 }
 
 impl Declarations {
-    /// Restores what was granted. [`Core::recover_declarations`] then derives the rows.
+    /// Restores what was granted. [`Network::recover_declarations`] then derives the rows.
     pub(super) fn load(stored: &Namespace, ports: &mut Services) -> Self {
         let mut all = Self::default();
         for (id, claim) in durable::load::<ZoneClaim>(stored) {
@@ -120,20 +121,21 @@ impl Declarations {
     }
 }
 
-impl Core {
+impl Network {
     /// `Call.declaration`. Only a malformed zone or range rejects the call.
-    pub(in super::super) fn on_declaration(
+    pub(in crate::core) fn on_declaration(
         &mut self,
+        cluster: ClusterTables<'_>,
         id: &FrameworkId,
         declaration: allot::ServiceDeclaration,
     ) -> Result<(), String> {
         let name = check::zone(&declaration.zone)?;
         let range = range_to_wire(check::range(&declaration.vip_range)?);
-        let zones = &self.network.declared.zones;
+        let zones = &self.declared.zones;
         if zones.get(id).is_some_and(|zone| zone.claim.name != name) {
-            self.remove_zone(id);
+            self.remove_zone(cluster, id);
         }
-        let zone = self.network.declared.zones.entry(id.clone()).or_default();
+        let zone = self.declared.zones.entry(id.clone()).or_default();
         let wanted = ZoneClaim {
             name: name.to_owned(),
             range,
@@ -148,109 +150,123 @@ impl Core {
             removed.extend(keys.filter(|key| !is_kept(key)).cloned());
         }
         for key in removed.iter().filter(|key| !key.is_empty()) {
-            self.set_declared(id, key, None);
+            self.set_declared(cluster, id, key, None);
         }
-        if self.grant_zone(id, wanted) {
-            self.review_zones();
+        if self.grant_zone(cluster, id, wanted) {
+            self.review_zones(cluster);
         }
         for service in declaration.services {
             if is_kept(&service.key) {
-                self.declare(id, service);
+                self.declare(cluster, id, service);
             }
         }
         Ok(())
     }
 
     /// Makes the stored declarations take effect. An older leader may have removed frameworks.
-    pub(super) fn recover_declarations(&mut self) {
+    pub(super) fn recover_declarations(&mut self, cluster: ClusterTables<'_>) {
         self.announce_zones();
-        for id in Vec::from_iter(self.network.declared.zones.keys().cloned()) {
-            self.review_declarer(&id);
-            self.redo_services(&id, |zone| zone.services.keys().cloned().collect());
+        for id in Vec::from_iter(self.declared.zones.keys().cloned()) {
+            self.review_declarer(cluster, &id);
+            self.redo_services(cluster, &id, |zone| zone.services.keys().cloned().collect());
         }
-        self.review_zones();
+        self.review_zones(cluster);
     }
 
     /// A framework has subscribed, changed or been removed.
-    pub(in super::super) fn review_declarer(&mut self, id: &FrameworkId) {
-        if self.frameworks.get(id).is_none_or(|f| f.is_removed()) {
-            self.remove_zone(id);
-        } else if let Some(zone) = self.network.declared.zones.get_mut(id) {
+    pub(in crate::core) fn review_declarer(
+        &mut self,
+        cluster: ClusterTables<'_>,
+        id: &FrameworkId,
+    ) {
+        if cluster.frameworks.get(id).is_none_or(|f| f.is_removed()) {
+            self.remove_zone(cluster, id);
+        } else if let Some(zone) = self.declared.zones.get_mut(id) {
             zone.has_news = true;
         }
     }
 
     /// A task's state or address may have changed.
-    pub(super) fn refresh_declared(&mut self, (id, task): &TaskKey) {
-        let zone = self.network.declared.zones.get(id);
+    pub(super) fn refresh_declared(&mut self, cluster: ClusterTables<'_>, (id, task): &TaskKey) {
+        let zone = self.declared.zones.get(id);
         let places = zone.and_then(|zone| zone.by_task.get(task)).cloned();
         for (key, index) in places.into_iter().flatten() {
-            self.refresh_declared_row(id, &key, index);
+            self.refresh_declared_row(cluster, id, &key, index);
         }
     }
 
     /// Lets waiting services ask again after a release.
-    pub(super) fn retry_declared(&mut self) {
-        for id in Vec::from_iter(self.network.declared.zones.keys().cloned()) {
-            self.redo_services(&id, |zone| zone.waiting.iter().cloned().collect());
+    pub(super) fn retry_declared(&mut self, cluster: ClusterTables<'_>) {
+        for id in Vec::from_iter(self.declared.zones.keys().cloned()) {
+            self.redo_services(cluster, &id, |zone| zone.waiting.iter().cloned().collect());
         }
     }
 
-    fn redo_services(&mut self, id: &FrameworkId, keys: fn(&Zone) -> Vec<String>) {
-        let zone = self.network.declared.zones.get(id);
+    fn redo_services(
+        &mut self,
+        cluster: ClusterTables<'_>,
+        id: &FrameworkId,
+        keys: fn(&Zone) -> Vec<String>,
+    ) {
+        let zone = self.declared.zones.get(id);
         for key in zone.map(keys).unwrap_or_default() {
-            let zone = self.network.declared.zones.get(id);
+            let zone = self.declared.zones.get(id);
             let service = zone.and_then(|zone| zone.services.get(&key));
             let service = service.map(|service| service.claim.service.clone());
-            self.set_declared(id, &key, service);
+            self.set_declared(cluster, id, &key, service);
         }
     }
 
-    fn remove_zone(&mut self, id: &FrameworkId) {
-        let Some(zone) = self.network.declared.zones.get(id) else {
+    fn remove_zone(&mut self, cluster: ClusterTables<'_>, id: &FrameworkId) {
+        let Some(zone) = self.declared.zones.get(id) else {
             return;
         };
         for key in Vec::from_iter(zone.services.keys().cloned()) {
-            self.set_declared(id, &key, None);
+            self.set_declared(cluster, id, &key, None);
         }
-        self.network.declared.zones.remove(id);
-        self.network.writes.put::<ZoneClaim>(id.as_str(), None);
+        self.declared.zones.remove(id);
+        self.writes.put::<ZoneClaim>(id.as_str(), None);
         self.announce_zones();
-        self.review_zones();
+        self.review_zones(cluster);
     }
 
     /// Grants the zones and ranges that are free now.
-    fn review_zones(&mut self) {
-        let zones = self.network.declared.zones.iter();
+    fn review_zones(&mut self, cluster: ClusterTables<'_>) {
+        let zones = self.declared.zones.iter();
         for (id, claim) in Vec::from_iter(zones.map(|(id, zone)| (id.clone(), zone.claim.clone())))
         {
-            self.grant_zone(&id, claim);
+            self.grant_zone(cluster, &id, claim);
         }
     }
 
     /// Gives a framework what it can have of `wanted`. Returns whether its claim has changed.
-    fn grant_zone(&mut self, id: &FrameworkId, mut wanted: ZoneClaim) -> bool {
+    fn grant_zone(
+        &mut self,
+        cluster: ClusterTables<'_>,
+        id: &FrameworkId,
+        mut wanted: ZoneClaim,
+    ) -> bool {
         let conflict = self.zone_conflict(id, &wanted);
         wanted.has_name = conflict.is_none();
         let conflict = conflict.or_else(|| self.range_conflict(id, &wanted));
         wanted.has_range = conflict.is_none();
-        let Some(zone) = self.network.declared.zones.get_mut(id) else {
+        let Some(zone) = self.declared.zones.get_mut(id) else {
             return false;
         };
         zone.note("", Vec::from_iter(conflict));
         if zone.claim == wanted {
             return false;
         }
-        self.network.writes.put(id.as_str(), Some(&wanted));
+        self.writes.put(id.as_str(), Some(&wanted));
         zone.claim = wanted;
         zone.has_news = true;
         self.announce_zones();
-        self.redo_services(id, |zone| zone.services.keys().cloned().collect());
+        self.redo_services(cluster, id, |zone| zone.services.keys().cloned().collect());
         true
     }
 
     fn zone_conflict(&self, id: &FrameworkId, wanted: &ZoneClaim) -> Option<String> {
-        let zones = self.network.declared.zones.iter();
+        let zones = self.declared.zones.iter();
         let mut held = zones.filter(|(other, zone)| *other != id && zone.claim.has_name);
         let (owner, zone) = held.find(|(_, zone)| check::nest(&zone.claim.name, &wanted.name))?;
         Some(format!(
@@ -262,11 +278,11 @@ impl Core {
 
     fn range_conflict(&self, id: &FrameworkId, wanted: &ZoneClaim) -> Option<String> {
         let range = range_from_wire(&wanted.range)?;
-        let others = self.network.declared.zones.iter();
+        let others = self.declared.zones.iter();
         let declared = others.filter_map(|(other, zone)| zone.range().filter(|_| other != id));
-        let vips = self.config.network.vip_ranges().chain(declared);
+        let vips = self.config.vip_ranges().chain(declared);
         // Agents get no subnet in a range that was granted.
-        let subnets = self.network.subnets.all().filter(|_| !wanted.has_range);
+        let subnets = self.subnets.all().filter(|_| !wanted.has_range);
         let mut taken = (vips.map(|taken| (taken, "the virtual IP range")))
             .chain(subnets.map(|taken| (taken, "an agent's subnet")));
         let (taken, what) = taken.find(|(taken, _)| overlap(*taken, range))?;
@@ -278,9 +294,9 @@ impl Core {
 
     /// The zones or their ranges have changed.
     fn announce_zones(&mut self) {
-        let network = &mut self.network;
-        let ranges = self.config.network.vip_ranges();
-        (network.subnets).avoid(ranges.chain(network.declared.ranges()).collect());
-        network.feed.reconfigure_all();
+        let ranges = self.config.vip_ranges();
+        self.subnets
+            .avoid(ranges.chain(self.declared.ranges()).collect());
+        self.feed.reconfigure_all();
     }
 }

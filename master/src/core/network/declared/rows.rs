@@ -8,7 +8,8 @@ use allotment_proto::allot::{
 };
 use allotment_types::{FrameworkId, TaskId};
 
-use super::super::super::Core;
+use super::super::super::tables::ClusterTables;
+use super::super::Network;
 use super::super::durable::DeclaredClaim;
 use super::super::endpoint::{fitting, hash};
 use super::super::labels::Frontend;
@@ -117,10 +118,11 @@ fn row(
     row
 }
 
-impl Core {
+impl Network {
     /// An endpoint's task, and what keeps connections from it.
     pub(super) fn declared_state(
         &self,
+        cluster: ClusterTables<'_>,
         id: &FrameworkId,
         endpoint: &DeclaredEndpoint,
     ) -> (Option<&Member>, Option<Withheld>) {
@@ -129,10 +131,11 @@ impl Core {
         let Some(task) = &endpoint.task_id else {
             return (None, denied);
         };
-        let task = TaskId::parse(task).ok();
-        let task = task.and_then(|task| self.frameworks.get(id)?.tasks.get(&task));
-        let task = task.filter(|task| task.holds && task.agent.as_str() == endpoint.agent_id);
-        let found = task.and_then(|task| Some((task, task.member.as_deref()?)));
+        let found = TaskId::parse(task)
+            .ok()
+            .and_then(|task| Some((cluster.task(id, &task)?, self.members.get(id, &task)?)));
+        let found =
+            found.filter(|(task, _)| task.holds && task.agent.as_str() == endpoint.agent_id);
         let Some((task, member)) = found.filter(|(_, member)| member.stage != Stage::Ended) else {
             let why = "its task has ended, is unreachable, or is not on this agent";
             return (None, Some(Withheld::Absent(why)));
@@ -147,8 +150,14 @@ impl Core {
         (Some(member), withheld)
     }
 
-    pub(super) fn refresh_declared_row(&mut self, id: &FrameworkId, key: &str, index: usize) {
-        let zone = self.network.declared.zones.get(id);
+    pub(super) fn refresh_declared_row(
+        &mut self,
+        cluster: ClusterTables<'_>,
+        id: &FrameworkId,
+        key: &str,
+        index: usize,
+    ) {
+        let zone = self.declared.zones.get(id);
         let found = zone
             .and_then(|zone| zone.services.get(key))
             .and_then(|one| {
@@ -158,31 +167,30 @@ impl Core {
         let Some((claim, endpoint, row_id)) = found else {
             return;
         };
-        let new = match self.declared_state(id, endpoint) {
+        let new = match self.declared_state(cluster, id, endpoint) {
             (_, Some(Withheld::Absent(_))) => None,
             (member, withheld) => Some(row(&row_id, (claim, endpoint), member, withheld.is_none())),
         };
         let task = endpoint.task_id.clone();
-        self.set_declared_row((id, task.as_deref()), &row_id, new);
+        self.set_declared_row(cluster, (id, task.as_deref()), &row_id, new);
     }
 
     /// If this withdraws a backend, a kill of its task waits until agents have applied that.
     pub(super) fn set_declared_row(
         &mut self,
+        cluster: ClusterTables<'_>,
         (id, task): (&FrameworkId, Option<&str>),
         row_id: &str,
         new: Option<NetworkEndpoint>,
     ) {
-        let network = &mut self.network;
         let serves = |row: &NetworkEndpoint| row.ready() && !row.backends.is_empty();
-        if network.table.endpoint(row_id).is_some_and(serves)
+        if self.table.endpoint(row_id).is_some_and(serves)
             && !new.as_ref().is_some_and(serves)
             && let Some(task) = task.and_then(|task| TaskId::parse(task).ok())
-            && let Some(framework) = self.frameworks.get_mut(id)
-            && let Some(member) = (framework.tasks.get_mut(&task)).and_then(|t| t.member.as_mut())
+            && let Some(member) = self.members.get_mut(id, &task)
         {
-            member.withdrawal = Some(network.feed.withdrawal(self.out.now));
+            member.withdrawal = Some(self.feed.withdrawal(cluster.now));
         }
-        network.table.set_endpoint(row_id, new);
+        self.table.set_endpoint(row_id, new);
     }
 }

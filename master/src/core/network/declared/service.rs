@@ -7,8 +7,9 @@ use allotment_proto::allot::{DeclaredPort, DeclaredService};
 use allotment_types::{FrameworkId, TaskId};
 use prost::Message;
 
-use super::super::super::Core;
+use super::super::super::tables::ClusterTables;
 use super::super::super::text::truncated;
+use super::super::Network;
 use super::super::durable::DeclaredClaim;
 use super::super::labels::{Frontend, NAME_LEN_MAX};
 use super::{Zone, check, rows};
@@ -66,10 +67,15 @@ pub(super) fn published(port: &DeclaredPort) -> impl Iterator<Item = Frontend> {
     })
 }
 
-impl Core {
+impl Network {
     /// Replaces the service with this one's key. An invalid one only removes the old one.
-    pub(super) fn declare(&mut self, id: &FrameworkId, service: DeclaredService) {
-        let all = &self.network.declared;
+    pub(super) fn declare(
+        &mut self,
+        cluster: ClusterTables<'_>,
+        id: &FrameworkId,
+        service: DeclaredService,
+    ) {
+        let all = &self.declared;
         let Some(zone) = all.zones.get(id) else {
             return;
         };
@@ -96,12 +102,12 @@ impl Core {
             Ok(())
         });
         let Err(why) = checked else {
-            return self.set_declared(id, &key, Some(service));
+            return self.set_declared(cluster, id, &key, Some(service));
         };
         if old.is_some() {
-            self.set_declared(id, &key, None);
+            self.set_declared(cluster, id, &key, None);
         }
-        if let Some(zone) = self.network.declared.zones.get_mut(id) {
+        if let Some(zone) = self.declared.zones.get_mut(id) {
             zone.note(&key, vec![why]);
         }
     }
@@ -109,24 +115,25 @@ impl Core {
     /// Sets or removes a valid service. It keeps what it had, and gets what is free.
     pub(super) fn set_declared(
         &mut self,
+        cluster: ClusterTables<'_>,
         id: &FrameworkId,
         key: &str,
         new: Option<DeclaredService>,
     ) {
-        let Some(zone) = self.network.declared.zones.get(id) else {
+        let Some(zone) = self.declared.zones.get(id) else {
             return;
         };
         let has_name = zone.claim.has_name;
         let mut problems = Vec::new();
         let new = new.map(|service| {
-            let mut new = Declared::new(self.grant_service(id, zone, service, &mut problems));
+            let mut new =
+                Declared::new(self.grant_service(cluster, id, zone, service, &mut problems));
             if has_name {
                 new.name_rows();
             }
             new
         });
-        let network = &mut self.network;
-        let Some(zone) = network.declared.zones.get_mut(id) else {
+        let Some(zone) = self.declared.zones.get_mut(id) else {
             return;
         };
         match problems.is_empty() {
@@ -140,29 +147,29 @@ impl Core {
             return;
         }
         if had != has {
-            network.writes.put(&format!("{id}/{key}"), has);
+            self.writes.put(&format!("{id}/{key}"), has);
         }
         if let Some(old) = &old {
             zone.unindex(old);
-            network.declared.n_bytes -= old.size();
+            self.declared.n_bytes -= old.size();
             let (vip, ports) = has.map_or((None, &[][..]), |new| (new.vip, &new.published[..]));
             let mut has_released = old.claim.vip.is_some() && old.claim.vip != vip;
             for port in old.claim.published.iter().filter(|p| !ports.contains(p)) {
-                network.services.release_declared(*port);
+                self.services.release_declared(*port);
                 has_released = true;
             }
-            network.declared.has_released |= has_released;
+            self.declared.has_released |= has_released;
         }
         if let Some(new) = &new {
             zone.index(new);
-            network.declared.n_bytes += new.size();
+            self.declared.n_bytes += new.size();
             for port in &new.claim.published {
-                network.services.hold_declared(*port, key);
+                self.services.hold_declared(*port, key);
             }
         }
         // Without the zone, the rows of this key are another framework's.
         if has_name {
-            rows::set_service(&mut network.table, key, has);
+            rows::set_service(&mut self.table, key, has);
         }
         let kept = BTreeSet::from_iter(new.iter().flat_map(|new| &new.row_ids));
         let mut gone = Vec::new();
@@ -174,19 +181,20 @@ impl Core {
         let tasks = Vec::from_iter(new.iter().flat_map(Declared::tasks));
         zone.services.extend(new.map(|new| (key.to_owned(), new)));
         for (row, endpoint) in gone {
-            self.set_declared_row((id, endpoint.task_id.as_deref()), row, None);
+            self.set_declared_row(cluster, (id, endpoint.task_id.as_deref()), row, None);
         }
         for (_, task) in tasks {
-            self.require_member(&(id.clone(), task));
+            self.require_member(cluster, &(id.clone(), task));
         }
         for index in 0..n_rows {
-            self.refresh_declared_row(id, key, index);
+            self.refresh_declared_row(cluster, id, key, index);
         }
     }
 
     /// What a service can have now. Notes why it cannot have the rest.
     fn grant_service(
         &self,
+        cluster: ClusterTables<'_>,
         id: &FrameworkId,
         zone: &Zone,
         service: DeclaredService,
@@ -204,14 +212,14 @@ impl Core {
             None
         });
         let had = zone.services.get(key).map(|old| &old.claim.published);
-        let domain = self.network.domains.own(id).unwrap_or_default();
+        let domain = self.domains.own(id).unwrap_or_default();
         let mut is_granted = |port: &Frontend| {
             // An agent that joins later must not take a port from a running service.
             if had.is_some_and(|had| had.contains(port)) {
                 return true;
             }
-            let taken = self.network.services.may_publish(*port, key, domain).err();
-            let why = taken.or_else(|| self.port_clash(*port));
+            let taken = self.services.may_publish(*port, key, domain).err();
+            let why = taken.or_else(|| self.port_clash(cluster, *port));
             why.map(|why| problems.push(why)).is_none()
         };
         let ports = service.ports.iter().flat_map(published);

@@ -7,23 +7,25 @@ use allotment_proto::allot::{
 use allotment_proto::network::dns_label;
 use allotment_types::{AgentId, FrameworkId, TaskId};
 
-use super::super::super::Core;
 use super::super::super::offers::offers_event;
+use super::super::super::tables::ClusterTables;
 use super::super::super::tasks::task::Task;
 use super::super::super::views::count;
+use super::super::Network;
+use super::super::NetworkAction;
 use super::super::view::{dotted, is_meant, route};
 use super::PROBLEMS_MAX;
 use super::rows::Withheld;
 use super::service::Declared;
 
-impl Core {
+impl Network {
     /// Sends each framework all of its problems, if they have changed.
-    pub(in super::super) fn report_declared(&mut self) {
-        for (id, zone) in &mut self.network.declared.zones {
+    pub(in crate::core) fn report_declared(&mut self, cluster: ClusterTables<'_>) {
+        for (id, zone) in &mut self.declared.zones {
             if !std::mem::take(&mut zone.has_news) {
                 continue;
             }
-            let Some(conn) = self.frameworks.get(id).and_then(|f| f.conn()) else {
+            let Some(conn) = cluster.frameworks.get(id).and_then(|f| f.conn()) else {
                 continue;
             };
             let problems = zone.problems.iter().flat_map(|(key, messages)| {
@@ -38,24 +40,31 @@ impl Core {
                 ..Default::default()
             };
             let event = offers_event(Vec::new(), Some(Box::new(plan)));
-            self.out.send_framework(conn, event);
+            self.actions
+                .push_back(NetworkAction::SendProblems(conn, Box::new(event)));
         }
     }
 
     /// Adds all declared services, or the ones that are `asked` for with their endpoints.
-    pub(in super::super) fn add_declared(&self, view: &mut NetworkView, asked: Option<&str>) {
-        let ranges = self.network.declared.ranges();
+    pub(in super::super) fn add_declared(
+        &self,
+        cluster: ClusterTables<'_>,
+        view: &mut NetworkView,
+        asked: Option<&str>,
+    ) {
+        let ranges = self.declared.ranges();
         view.vip_ranges.extend(ranges.map(|r| r.to_string()));
-        for (id, zone) in &self.network.declared.zones {
+        for (id, zone) in &self.declared.zones {
             let first = view.services.len();
             for service in zone.services.values().filter(|_| zone.claim.has_name) {
-                let mut shown = self.declared_view(id, service);
+                let mut shown = self.declared_view(cluster, id, service);
                 if asked.is_some_and(|asked| !is_meant(&shown, asked)) {
                     continue;
                 }
                 if asked.is_some() {
                     let rows = service.claim.service.endpoints.iter().zip(&service.row_ids);
-                    let rows = rows.map(|(one, row)| self.declared_endpoint_view(id, one, row));
+                    let rows =
+                        rows.map(|(one, row)| self.declared_endpoint_view(cluster, id, one, row));
                     shown.endpoints = rows.collect();
                 }
                 view.services.push(shown);
@@ -85,18 +94,29 @@ impl Core {
         }
     }
 
-    fn task_of(&self, id: &FrameworkId, endpoint: &DeclaredEndpoint) -> Option<&Task> {
+    fn task_of<'a>(
+        cluster: ClusterTables<'a>,
+        id: &FrameworkId,
+        endpoint: &DeclaredEndpoint,
+    ) -> Option<&'a Task> {
         let task = TaskId::parse(endpoint.task_id.as_ref()?).ok()?;
-        self.frameworks.get(id)?.tasks.get(&task)
+        cluster.task(id, &task)
     }
 
     /// It has the role of its first task. Without one, only cluster-wide viewers see it.
-    fn declared_view(&self, id: &FrameworkId, service: &Declared) -> NetworkServiceView {
+    fn declared_view(
+        &self,
+        cluster: ClusterTables<'_>,
+        id: &FrameworkId,
+        service: &Declared,
+    ) -> NetworkServiceView {
         let claim = &service.claim;
         let endpoints = claim.service.endpoints.iter();
-        let ready = (endpoints.clone()).filter(|one| self.declared_state(id, one).1.is_none());
-        let first = (endpoints.clone()).find_map(|one| Some((one, self.task_of(id, one)?)));
-        let framework = self.frameworks.get(id);
+        let ready =
+            (endpoints.clone()).filter(|one| self.declared_state(cluster, id, one).1.is_none());
+        let first =
+            (endpoints.clone()).find_map(|one| Some((one, Self::task_of(cluster, id, one)?)));
+        let framework = cluster.frameworks.get(id);
         NetworkServiceView {
             name: claim.service.key.clone(),
             names: vec![claim.service.key.clone()],
@@ -114,15 +134,16 @@ impl Core {
 
     fn declared_endpoint_view(
         &self,
+        cluster: ClusterTables<'_>,
         id: &FrameworkId,
         endpoint: &DeclaredEndpoint,
         row_id: &str,
     ) -> NetworkEndpointView {
-        let (member, withheld) = self.declared_state(id, endpoint);
-        let task = self.task_of(id, endpoint);
+        let (member, withheld) = self.declared_state(cluster, id, endpoint);
+        let task = Self::task_of(cluster, id, endpoint);
         let agent = AgentId::parse(&endpoint.agent_id).ok();
-        let agent = agent.and_then(|agent| self.agents.get(&agent));
-        let row = self.network.table.endpoint(row_id);
+        let agent = agent.and_then(|agent| cluster.agents.get(&agent));
+        let row = self.table.endpoint(row_id);
         NetworkEndpointView {
             task_id: endpoint.task_id().to_owned(),
             role: (task.map(|task| task.grant.role.to_string())).unwrap_or_default(),

@@ -17,7 +17,6 @@ use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, TaskId};
 use super::super::Core;
 use super::super::agents::executors;
 use super::super::frameworks::accept::Pool;
-use super::super::network::Member;
 use super::super::offers::operations::OperationFault;
 use super::super::out::About;
 use super::super::state::Change;
@@ -63,8 +62,11 @@ impl Core {
                 _ => break,
             };
             let checked = checked.map_err(|fault| fault.to_string());
-            let checked =
-                checked.and_then(|checked| self.check_published_ports(id, &info).map(|()| checked));
+            let checked = checked.and_then(|checked| {
+                self.network
+                    .check_published_ports(self.tables(), id, &info)
+                    .map(|()| checked)
+            });
             let Single {
                 mut asked,
                 executor,
@@ -143,7 +145,7 @@ impl Core {
         let published = || {
             tasks
                 .iter()
-                .try_for_each(|task| self.check_published_ports(id, task))
+                .try_for_each(|task| self.network.check_published_ports(self.tables(), id, task))
         };
         let checked = checked.and_then(|checked| published().map(|()| checked));
         let (asked, (executor_id, new)) = match checked {
@@ -272,7 +274,7 @@ impl Core {
         );
         let executor = info.executor.as_ref().map(|e| &e.executor_id);
         let wanted_at = framework.backlog.since(&pool.role, Size::of(&resources));
-        let mut task = Task {
+        let task = Task {
             name: info.name.clone(),
             executor: executor.and_then(|id| ExecutorId::try_from(id).ok()),
             agent: pool.agent.clone(),
@@ -295,14 +297,11 @@ impl Core {
             owner: allotment_proto::policy::owner(&info).map(Into::into),
             policy,
             details,
-            member: None,
         };
-        task.member = Member::of_launch(&task_id, &task, &info);
-        let is_member = task.member.is_some();
         framework.tasks.insert(task_id.clone(), task);
-        if is_member {
-            self.refresh_endpoint(id, &task_id);
-        }
+        self.update_network(|network, cluster| {
+            network.on_task_launched(cluster, id, &task_id, &info)
+        });
         self.task_changed(Change::TaskAdded, id, &task_id);
         Some(info)
     }

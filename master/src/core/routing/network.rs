@@ -1,0 +1,83 @@
+//! Calls the network, and carries out its actions and store commits.
+
+use allotment_proto::allot::master_message::Message;
+
+use crate::core::network::{Network, NetworkAction, PROBLEM_EVENT};
+use crate::core::out::About;
+use crate::core::tables::ClusterTables;
+use crate::core::{ConnId, Core};
+
+impl Core {
+    /// Runs `update` on the network, then carries out the actions that it queued.
+    pub(in crate::core) fn update_network<T>(
+        &mut self,
+        update: impl FnOnce(&mut Network, ClusterTables<'_>) -> T,
+    ) -> T {
+        let cluster = ClusterTables::new(self.out.now, &self.agents, &self.frameworks);
+        let result = update(&mut self.network, cluster);
+        while let Some(action) = self.network.poll_action() {
+            self.perform_network_action(action);
+        }
+        result
+    }
+
+    fn perform_network_action(&mut self, action: NetworkAction) {
+        match action {
+            NetworkAction::SendUpdate(conn, update) => {
+                self.out.send_agent(conn, Message::Network(*update))
+            }
+            NetworkAction::SendProblems(conn, event) => self.out.send_framework(conn, *event),
+            NetworkAction::PublishProblem {
+                agent,
+                task,
+                message,
+            } => {
+                let about = About {
+                    agent: agent.as_ref(),
+                    framework: task.as_ref().map(|(framework, _)| framework),
+                    task: task.as_ref().map(|(_, task)| task),
+                };
+                self.out.publish(PROBLEM_EVENT, about, message);
+            }
+            NetworkAction::SendKill(framework, task) => self.send_kill(&framework, &task),
+            NetworkAction::SetTimer(at, timer) => self.timers.set(at, timer),
+            NetworkAction::CancelTimer(at, timer) => self.timers.cancel(at, timer),
+        }
+    }
+
+    pub(in crate::core) fn recover_network(&mut self) {
+        let hostname = self.config.info.hostname.clone();
+        self.update_network(|network, cluster| {
+            network.recover_network(cluster, hostname.as_deref())
+        });
+        self.settle_network();
+    }
+
+    pub(in crate::core) fn on_network_time(&mut self) {
+        self.update_network(Network::on_network_time);
+        self.settle_network();
+        self.update_network(Network::flush_network);
+        self.update_network(Network::send_due_kills);
+    }
+
+    pub(in crate::core) fn on_network_report_overdue(&mut self, conn: ConnId) {
+        if let Some(Some(session)) = self.agent_conns.get(&conn) {
+            self.network.on_network_report_overdue(&session.agent);
+        }
+    }
+
+    /// Derives what follows from the changes of this step, and persists it.
+    pub(in crate::core) fn settle_network(&mut self) {
+        self.update_network(Network::settle_network);
+        self.commit_network();
+        self.update_network(Network::report_declared);
+    }
+
+    fn commit_network(&mut self) {
+        while let Some(commit) = self.network.take_commit() {
+            if let Err(refusal) = self.on_store_commit(commit) {
+                self.update_network(|network, _| network.on_commit_refused(&refusal));
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! A small cluster for the unit tests of components.
+
+use std::collections::BTreeMap;
+
+use allotment_allocator::Grant;
+use allotment_proto::mesos::TaskState;
+use allotment_proto::{convert, details, mesos};
+use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
+
+use super::ClusterTables;
+use crate::core::agents::agent::{Agent, AgentState};
+use crate::core::frameworks::framework::{Checked, Framework, FrameworkState};
+use crate::core::io::ConnId;
+use crate::core::tasks::task::Task;
+
+/// One registered agent with 4 CPUs, and one connected framework in the role `*`.
+#[derive(Debug)]
+pub(in crate::core) struct ClusterFixture {
+    pub(in crate::core) now: Timestamp,
+    pub(in crate::core) agent: AgentId,
+    pub(in crate::core) framework: FrameworkId,
+    agents: BTreeMap<AgentId, Agent>,
+    frameworks: BTreeMap<FrameworkId, Framework>,
+}
+
+impl ClusterFixture {
+    pub(in crate::core) const AGENT_CONN: ConnId = ConnId(1);
+
+    pub(in crate::core) fn new() -> Self {
+        let since = Timestamp::from_secs(1000);
+        let agent_id = AgentId::parse("a1").unwrap();
+        let info = mesos::AgentInfo {
+            hostname: "one".to_owned(),
+            resources: convert::resources_to_wire(&cpus(4), None),
+            ..Default::default()
+        };
+        let state = AgentState::Registered {
+            session: Self::AGENT_CONN,
+            since,
+        };
+        let agent = Agent::new(agent_id.clone(), info, "http://one:5051".to_owned(), state);
+
+        let framework_id = FrameworkId::parse("f1").unwrap();
+        let info = mesos::FrameworkInfo {
+            name: "web".to_owned(),
+            ..Default::default()
+        };
+        let checked = Checked::new(&info).unwrap();
+        let state = FrameworkState::Connected {
+            conn: ConnId(2),
+            since,
+        };
+        let framework = Framework::new(framework_id.clone(), info, checked, state);
+        Self {
+            now: since,
+            agents: BTreeMap::from([(agent_id.clone(), agent)]),
+            frameworks: BTreeMap::from([(framework_id.clone(), framework)]),
+            agent: agent_id,
+            framework: framework_id,
+        }
+    }
+
+    pub(in crate::core) const fn tables(&self) -> ClusterTables<'_> {
+        ClusterTables::new(self.now, &self.agents, &self.frameworks)
+    }
+
+    /// A grant to the framework.
+    pub(in crate::core) fn grant(&self, resources: Resources) -> Grant {
+        Grant {
+            framework: self.framework.clone(),
+            role: Role::star(),
+            resources,
+        }
+    }
+
+    /// Adds a running task with one CPU.
+    pub(in crate::core) fn run(&mut self, info: &mesos::TaskInfo) -> TaskId {
+        let id = TaskId::try_from(&info.task_id).unwrap();
+        let task = Task {
+            name: info.name.clone(),
+            executor: None,
+            agent: self.agent.clone(),
+            grant: self.grant(cpus(1)),
+            state: TaskState::TaskRunning,
+            holds: true,
+            since: self.now,
+            wanted_at: self.now,
+            launched_at: self.now,
+            running_at: Some(self.now),
+            status: None,
+            newest: None,
+            unacknowledged: false,
+            kill: None,
+            described: 0,
+            policy: None,
+            owner: None,
+            details: details::encode(details::task(info)),
+        };
+        let agent = self.agents.get_mut(&self.agent).unwrap();
+        agent.allocated.add(&task.grant.resources);
+        agent.tasks.insert((self.framework.clone(), id.clone()));
+        let framework = self.frameworks.get_mut(&self.framework).unwrap();
+        framework.tasks.insert(id.clone(), task);
+        id
+    }
+}
+
+pub(in crate::core) fn cpus(n: u32) -> Resources {
+    format!("cpus:{n}").parse().unwrap()
+}
