@@ -126,7 +126,7 @@ impl Core {
                         call.statement.is_some(),
                     )?;
                 }
-                // demand/intake.rs
+                // routing/demand.rs
                 if let Some(statement) = call.statement {
                     self.on_statement(id, *statement)?;
                 }
@@ -204,7 +204,7 @@ impl Core {
             Request::GetUsage(request) => {
                 self.select_usage(request).map(Box::new).map(Reply::Usage)
             }
-            // demand/pools.rs
+            // routing/demand.rs
             Request::SyncPools(request) => self.sync_pools(*request).map(Reply::Pools),
             // network/view.rs
             Request::GetNetwork(request) => Ok(Reply::Network(Box::new(
@@ -230,8 +230,8 @@ impl Core {
                 let set = self.operator_set_quota(&request);
                 set.map(|quota| Reply::Quota(Box::new(quota)))
             }
-            // demand/operator.rs
-            Request::GetDemand => Ok(Reply::Demand(self.demand_view())),
+            // demand/operator.rs, routing/demand.rs
+            Request::GetDemand => Ok(Reply::Demand(self.demand.demand_view(self.planning_view()))),
             Request::SetPreemption(request) => {
                 self.operator_set_preemption(request).map(Reply::Demand)
             }

@@ -54,8 +54,8 @@ use frameworks::framework::{Checked, Framework, FrameworkState};
 pub use io::{ConnId, Effect, Input, Refusal, Reply, Request, RequestId};
 use network::Network;
 pub use network::NetworkConfig;
-use offers::Offers;
 use offers::inverse::InverseOffers;
+use offers::{OfferTiming, Offers};
 pub use operator::command::Command;
 use operator::machines::Machines;
 use operator::maintenance;
@@ -176,7 +176,14 @@ impl Core {
                 config.info.port,
                 store.entries(network::NAMESPACE),
             ),
-            offers: Offers::new(&config),
+            offers: Offers::new(
+                &config.info.id,
+                OfferTiming {
+                    timeout: config.offer_timeout,
+                    coalesce: config.allocation_coalesce,
+                    interval: config.allocation_interval,
+                },
+            ),
             demand: Demand::new(registry.preemption.as_ref(), config.preempt_after),
             config,
             started_at: now,

@@ -3,15 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use allotment_allocator::{Allocation, Grant, Recovery, Restrictions};
-use allotment_types::{AgentId, Resources};
+use allotment_allocator::{Allocation, Allocator, Grant, Recovery, Restrictions};
+use allotment_types::{AgentId, Resources, Timestamp};
 
 use super::plan::{self, Plan, Victim};
-use super::{EntryId, Hold, Stage, is_within, quota_charge};
-use crate::core::Core;
-use crate::core::offers::Outgoing;
-use crate::core::out::About;
-use crate::core::tasks::task::PendingKill;
+use super::{Demand, EntryId, Hold, PlanningView, Stage, is_within, quota_charge};
+use crate::core::offers::{Offers, Outgoing};
+use crate::core::operator::shares::Shares;
+use crate::core::tables::ClusterTables;
 
 /// A plan of up to this much work runs before every round. After a larger one the planner pauses
 /// in proportion, so that it takes a bounded part of the master's time.
@@ -24,37 +23,62 @@ const RESCIND_AFTER: Duration = Duration::from_secs(1);
 const DECLINED_MIN: Duration = Duration::from_secs(1);
 const DECLINED_MAX: Duration = Duration::from_secs(600);
 
-impl Core {
-    /// Plans ahead of an allocation round.
-    pub(in crate::core) fn plan_round(&mut self, outgoing: &mut Outgoing) {
-        let now = self.out.now;
-        self.demand.wake = Some(self.demand.next_plan).filter(|at| *at > now);
-        if self.demand.wake.is_none() {
-            self.demand.restrictions.unlent =
-                if self.demand.preempt_after.is_some() || self.demand.entries().next().is_some() {
-                    self.unlent_roles()
+/// The decisions of one planning pass.
+#[derive(Debug)]
+pub(in crate::core) struct PlanDecisions {
+    /// The tasks to preempt.
+    pub(in crate::core) victims: Vec<Victim>,
+    /// Another pass should follow once they are being killed.
+    pub(in crate::core) repeat: bool,
+}
+
+/// The entry and the holds that an offer is made for.
+#[derive(Debug)]
+pub(in crate::core) struct OfferEarmark {
+    entry: EntryId,
+    /// Indices into the holds, valid until [`Demand::end_offering`].
+    holds: BTreeSet<usize>,
+}
+
+/// The ready holds whose room or quota is still in outstanding offers.
+#[derive(Debug)]
+pub(in crate::core) struct ObstructedHolds {
+    entries: BTreeSet<EntryId>,
+    agents: BTreeSet<AgentId>,
+}
+
+impl Demand {
+    /// Prepares a plan. Returns false while planning is paused by its rate limit.
+    pub(in crate::core) fn begin_plan(&mut self, view: PlanningView<'_>) -> bool {
+        let now = view.cluster.now;
+        self.wake = Some(self.next_plan).filter(|at| *at > now);
+        if self.wake.is_none() {
+            self.restrictions.unlent =
+                if self.preempt_after.is_some() || self.entries().next().is_some() {
+                    self.unlent_roles(view)
                 } else {
                     BTreeSet::new()
                 };
-            self.drop_declined_holds();
-            if self.plan_once() {
-                self.plan_once();
-            }
-            self.offer_ready_holds(outgoing);
+            self.drop_declined_holds(view);
         }
-        self.demand.restrictions.lend = self.demand.preempt_after.is_some();
-        self.allocator.restrict(&self.demand.restrictions);
+        self.wake.is_none()
     }
 
-    /// Returns whether the plan should be repeated.
-    fn plan_once(&mut self) -> bool {
-        let now = self.out.now;
-        let holds = std::mem::take(&mut self.demand.holds);
+    /// Tells the allocator what the coming round must leave out of its offers.
+    pub(in crate::core) fn restrict(&mut self, allocator: &mut dyn Allocator) {
+        self.restrictions.lend = self.preempt_after.is_some();
+        allocator.restrict(&self.restrictions);
+    }
+
+    /// Runs the planner, and records its holds, restrictions and outcomes.
+    pub(in crate::core) fn plan_once(&mut self, view: PlanningView<'_>) -> PlanDecisions {
+        let now = view.cluster.now;
+        let holds = std::mem::take(&mut self.holds);
         let plan = self
-            .snapshot()
+            .snapshot(view)
             .map_or_else(Plan::default, |snapshot| plan::plan(snapshot, holds));
         if plan.work > WORK_WITHOUT_PAUSE {
-            self.demand.next_plan = self.demand.next_plan.max(now)
+            self.next_plan = self.next_plan.max(now)
                 + PAUSE_PER_WORK * u32::try_from(plan.work).unwrap_or(u32::MAX);
         }
         let Restrictions {
@@ -63,15 +87,15 @@ impl Core {
             headroom,
             ..
         } = plan.restrictions;
-        self.demand.restrictions = Restrictions {
+        self.restrictions = Restrictions {
             agents,
             limits,
             headroom,
-            ..std::mem::take(&mut self.demand.restrictions)
+            ..std::mem::take(&mut self.restrictions)
         };
-        self.demand.holds = plan.holds;
+        self.holds = plan.holds;
         for (id, outcome) in plan.outcomes {
-            let Some(entry) = self.demand.entry_mut(&id) else {
+            let Some(entry) = self.entry_mut(&id) else {
                 continue;
             };
             // Units beyond `startable` have not been looked at, and have waited just as long.
@@ -86,10 +110,9 @@ impl Core {
             entry.outcome = outcome;
             let due = entry
                 .starved_since
-                .zip(self.demand.preempt_after)
+                .zip(self.preempt_after)
                 .map(|(since, delay)| since + delay);
-            self.demand.wake = self
-                .demand
+            self.wake = self
                 .wake
                 .into_iter()
                 .chain(due.filter(|at| *at > now))
@@ -97,12 +120,12 @@ impl Core {
         }
         for hold in plan.timed_out {
             let until = now
-                + self
+                + view
                     .allocator
                     .plan_settings()
                     .unwrap_or_default()
                     .hold_timeout;
-            if let Some(entry) = self.demand.entry_mut(&hold.entry) {
+            if let Some(entry) = self.entry_mut(&hold.entry) {
                 entry
                     .timed_out
                     .extend(hold.claims.is_empty().then_some((None, until)));
@@ -113,71 +136,47 @@ impl Core {
                 );
             }
         }
-        for victim in plan.victims {
-            self.kill_victim(&victim);
+        PlanDecisions {
+            victims: plan.victims,
+            repeat: plan.repeat,
         }
-        plan.repeat
-    }
-
-    fn kill_victim(&mut self, victim: &Victim) {
-        let Victim {
-            agent,
-            framework,
-            task,
-            for_role,
-            for_size,
-        } = victim;
-        // The plan counts on what is on offer there.
-        for number in self.ordinary_offers(|offered, _| offered == agent, Duration::ZERO) {
-            self.rescind_offer(number);
-        }
-        let why =
-            format!("preempted for role {for_role}, which needs {for_size} within its guarantee");
-        let about = About {
-            agent: Some(agent),
-            framework: Some(framework),
-            task: Some(task),
-        };
-        self.out
-            .publish("task-preempted", about, format!("task {task} is {why}"));
-        self.kill_task(
-            framework,
-            task,
-            PendingKill {
-                why: Some(why.into()),
-                ..PendingKill::default()
-            },
-        );
     }
 
     /// A launch removes its hold, so one that outlives its offers was not used.
-    fn drop_declined_holds(&mut self) {
+    fn drop_declined_holds(&mut self, view: PlanningView<'_>) {
         let is_declined = |hold: &mut Hold| {
             matches!(hold.stage, Stage::Offered(_))
                 && hold
                     .offers()
                     .iter()
-                    .all(|number| self.offers.get(*number).is_none())
+                    .all(|number| view.offers.get(*number).is_none())
         };
-        let declined: Vec<Hold> = self.demand.holds.extract_if(.., is_declined).collect();
+        let declined: Vec<Hold> = self.holds.extract_if(.., is_declined).collect();
         let mut counted = BTreeSet::new();
         for hold in declined {
-            let Some(entry) = self.demand.entry_mut(&hold.entry) else {
+            let Some(entry) = self.entry_mut(&hold.entry) else {
                 continue;
             };
             entry.n_declines += u32::from(counted.insert(hold.entry));
             // Other tasks have paid for this offer, which must not repeat quickly.
             let doublings = entry.n_declines - 1 + if hold.preempted { 6 } else { 0 };
-            let until = self.out.now + (DECLINED_MIN * (1 << doublings.min(10))).min(DECLINED_MAX);
+            let until =
+                view.cluster.now + (DECLINED_MIN * (1 << doublings.min(10))).min(DECLINED_MAX);
             entry
                 .declined
                 .extend(hold.claims.into_iter().map(|claim| (claim.agent, until)));
         }
     }
 
-    /// Offers the room of ready holds, with one offer for each entry and agent.
-    fn offer_ready_holds(&mut self, outgoing: &mut Outgoing) {
-        let mut holds = std::mem::take(&mut self.demand.holds);
+    /// Allocates the room of ready holds. The caller offers each allocation, reports it with
+    /// [`Self::on_offered`], and then calls [`Self::end_offering`].
+    pub(in crate::core) fn grant_ready_holds(
+        &mut self,
+        cluster: ClusterTables<'_>,
+        shares: &Shares,
+        allocator: &mut dyn Allocator,
+    ) -> (Vec<(Allocation, OfferEarmark)>, ObstructedHolds) {
+        let mut holds = std::mem::take(&mut self.holds);
         let mut granted: BTreeMap<(EntryId, AgentId), (Resources, BTreeSet<usize>)> =
             BTreeMap::new();
         let mut obstructed: BTreeSet<EntryId> = BTreeSet::new();
@@ -187,21 +186,22 @@ impl Core {
             .enumerate()
             .filter(|(_, hold)| matches!(hold.stage, Stage::Ready | Stage::Backfill))
         {
-            let is_silent = self
-                .frameworks
-                .get(&hold.entry.framework)
-                .is_some_and(|framework| {
-                    hold.claims
-                        .iter()
-                        .any(|claim| framework.silences.withholds(self.out.now, &claim.agent))
-                });
+            let is_silent =
+                cluster
+                    .frameworks
+                    .get(&hold.entry.framework)
+                    .is_some_and(|framework| {
+                        hold.claims
+                            .iter()
+                            .any(|claim| framework.silences.withholds(cluster.now, &claim.agent))
+                    });
             if is_silent {
                 // It let an offer expire there. The next plan counts this one as declined.
                 hold.stage = Stage::Offered(Vec::new());
                 continue;
             }
-            let Some(grants) = self.grant(hold) else {
-                self.withhold(hold);
+            let Some(grants) = self.grant(cluster, shares, allocator, hold) else {
+                self.withhold(shares, hold);
                 obstructed.insert(hold.entry.clone());
                 agents.extend(hold.claims.iter().map(|claim| claim.agent.clone()));
                 continue;
@@ -213,79 +213,99 @@ impl Core {
                 of.insert(at);
             }
         }
-        for (
-            (
-                EntryId {
-                    framework,
-                    role,
-                    key,
-                },
-                agent,
-            ),
-            (resources, of),
-        ) in granted
+        self.holds = holds;
+        let earmarked = granted
+            .into_iter()
+            .map(|((entry, agent), (resources, holds))| {
+                let allocation = Allocation {
+                    framework: entry.framework.clone(),
+                    role: entry.role.clone(),
+                    agent,
+                    resources,
+                };
+                (allocation, OfferEarmark { entry, holds })
+            });
+        (
+            earmarked.collect(),
+            ObstructedHolds {
+                entries: obstructed,
+                agents,
+            },
+        )
+    }
+
+    /// Records that the room of `earmark` is in the offer `number`, and tells its framework.
+    pub(in crate::core) fn on_offered(
+        &mut self,
+        offers: &Offers,
+        earmark: OfferEarmark,
+        number: u64,
+        outgoing: &mut Outgoing,
+    ) {
+        let EntryId { framework, key, .. } = earmark.entry;
+        if self
+            .frameworks
+            .get(&framework)
+            .is_some_and(|stated| stated.listens)
         {
-            let allocation = Allocation {
-                framework: framework.clone(),
-                role,
-                agent,
-                resources,
-            };
-            let Some(number) = self.make_offer(allocation, outgoing) else {
-                continue;
-            };
-            if self
-                .demand
-                .frameworks
-                .get(&framework)
-                .is_some_and(|stated| stated.listens)
-            {
-                let update = outgoing
-                    .entry(framework)
-                    .or_default()
-                    .plan
-                    .get_or_insert_default();
-                update
-                    .earmarks
-                    .insert(self.offers.id(number), key.to_string());
-            }
-            for at in of {
-                if let Stage::Offered(offers) = &mut holds[at].stage {
-                    offers.push(number);
-                }
-            }
+            let update = outgoing
+                .entry(framework)
+                .or_default()
+                .plan
+                .get_or_insert_default();
+            update.earmarks.insert(offers.id(number), key.to_string());
         }
-        holds.retain(|hold| hold.stage != Stage::Backfill);
-        self.demand.holds = holds;
-        if !obstructed.is_empty() {
-            let limited: BTreeSet<_> = obstructed
-                .iter()
-                .flat_map(|entry| entry.role.path())
-                .filter(|role| self.demand.restrictions.limits.contains_key(role))
-                .collect();
-            let obstructs = |agent: &AgentId, grant: &Grant| {
-                agents.contains(agent) || limited.iter().any(|root| is_within(&grant.role, root))
-            };
-            for number in self.ordinary_offers(obstructs, RESCIND_AFTER) {
-                self.rescind_offer(number);
+        for at in earmark.holds {
+            if let Stage::Offered(offers) = &mut self.holds[at].stage {
+                offers.push(number);
             }
         }
     }
 
+    /// Returns the offers to rescind, because they obstruct ready holds.
+    pub(in crate::core) fn end_offering(
+        &mut self,
+        now: Timestamp,
+        offers: &Offers,
+        obstructed: &ObstructedHolds,
+    ) -> Vec<u64> {
+        self.holds.retain(|hold| hold.stage != Stage::Backfill);
+        if obstructed.entries.is_empty() {
+            return Vec::new();
+        }
+        let limited: BTreeSet<_> = obstructed
+            .entries
+            .iter()
+            .flat_map(|entry| entry.role.path())
+            .filter(|role| self.restrictions.limits.contains_key(role))
+            .collect();
+        let obstructs = |agent: &AgentId, grant: &Grant| {
+            obstructed.agents.contains(agent)
+                || limited.iter().any(|root| is_within(&grant.role, root))
+        };
+        self.ordinary_offers(now, offers, obstructs, RESCIND_AFTER)
+    }
+
     /// Allocates all claims of a hold, or none while offers hold some of its room or quota.
-    fn grant(&mut self, hold: &Hold) -> Option<Vec<(AgentId, Grant)>> {
+    fn grant(
+        &mut self,
+        cluster: ClusterTables<'_>,
+        shares: &Shares,
+        allocator: &mut dyn Allocator,
+        hold: &Hold,
+    ) -> Option<Vec<(AgentId, Grant)>> {
         let EntryId {
             framework, role, ..
         } = &hold.entry;
-        let wants_volumes = self.demand.entry_mut(&hold.entry)?.waiting.volumes;
+        let wants_volumes = self.entry_mut(&hold.entry)?.waiting.volumes;
         let charge = hold.claims.iter().fold(Resources::EMPTY, |sum, claim| {
             sum.plus(&quota_charge(&claim.resources))
         });
         for (node, quota) in role
             .path()
-            .filter_map(|node| self.shares.quotas.get_key_value(&node))
+            .filter_map(|node| shares.quotas.get_key_value(&node))
         {
-            let consumed = self.allocator.consumed(node);
+            let consumed = allocator.consumed(node);
             let exceeds = |(name, amount)| {
                 quota.limits.get(name).is_some_and(|limit| {
                     consumed
@@ -304,7 +324,7 @@ impl Core {
         for claim in &hold.claims {
             let mut resources = claim.resources.clone();
             if wants_volumes {
-                let free = self.allocator.free(&claim.agent);
+                let free = allocator.free(&claim.agent);
                 resources.add(&free.filter(|_, lot| {
                     lot.volume().is_some() && !lot.is_shared() && lot.is_open_to(role)
                 }));
@@ -315,15 +335,14 @@ impl Core {
                 resources,
             };
             let awaits_volume = wants_volumes
-                && self.agents.get(&claim.agent).is_some_and(|agent| {
+                && cluster.agents.get(&claim.agent).is_some_and(|agent| {
                     agent.offered.volumes().any(|(lot, _)| lot.is_open_to(role))
                         || agent.free().volumes().count()
-                            > self.allocator.free(&claim.agent).volumes().count()
+                            > allocator.free(&claim.agent).volumes().count()
                 });
-            if awaits_volume || !self.allocator.grant(&claim.agent, &grant) {
+            if awaits_volume || !allocator.grant(&claim.agent, &grant) {
                 for (agent, grant) in &grants {
-                    self.allocator
-                        .recover(self.out.now, agent, grant, Recovery::Rescinded);
+                    allocator.recover(cluster.now, agent, grant, Recovery::Rescinded);
                 }
                 return None;
             }
@@ -333,8 +352,8 @@ impl Core {
     }
 
     /// Keeps the room of a ready hold out of new offers until the outstanding ones are answered.
-    fn withhold(&mut self, hold: &Hold) {
-        let restrictions = &mut self.demand.restrictions;
+    fn withhold(&mut self, shares: &Shares, hold: &Hold) {
+        let restrictions = &mut self.restrictions;
         for claim in &hold.claims {
             restrictions
                 .agents
@@ -342,7 +361,7 @@ impl Core {
                 .or_default()
                 .add(&claim.resources);
             for role in hold.entry.role.path().filter(|role| {
-                self.shares
+                shares
                     .quotas
                     .get(role)
                     .is_some_and(|quota| !quota.limits.is_empty())
@@ -357,20 +376,16 @@ impl Core {
     }
 
     /// The selected offers that have reached an age and are not earmarked.
-    fn ordinary_offers(
+    pub(in crate::core) fn ordinary_offers(
         &self,
+        now: Timestamp,
+        offers: &Offers,
         selects: impl Fn(&AgentId, &Grant) -> bool,
         age: Duration,
     ) -> Vec<u64> {
-        let is_earmarked = |number: &u64| {
-            self.demand
-                .holds
-                .iter()
-                .any(|hold| hold.offers().contains(number))
-        };
-        let old = self.offers.iter().take_while(|(_, offer)| {
-            offer.expires_at + age <= self.out.now + self.config.offer_timeout
-        });
+        let is_earmarked =
+            |number: &u64| self.holds.iter().any(|hold| hold.offers().contains(number));
+        let old = offers.older_than(now, age);
         old.filter(|(number, offer)| selects(&offer.agent, &offer.grant) && !is_earmarked(number))
             .map(|(number, _)| number)
             .collect()

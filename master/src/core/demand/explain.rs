@@ -6,17 +6,17 @@ use allotment_types::{AgentId, Fixed, FrameworkId, Name, Resources, Role};
 
 use super::plan::{Blocked, Cause, Remedy};
 use super::statement::Waiting;
-use super::{Entry, Stage};
-use crate::core::Core;
+use super::{Demand, Entry, PlanningView, Stage};
 use crate::core::text::truncated;
 
 /// The most entries or holds that one answer of `allot why` lists.
 const LISTED: usize = 10;
 
-impl Core {
+impl Demand {
     /// Why an entry waits; `None` when it can start.
     pub(super) fn wait_reason(
         &self,
+        view: PlanningView<'_>,
         framework: &FrameworkId,
         role: &Role,
         entry: &Entry,
@@ -47,7 +47,7 @@ impl Core {
                     "reserved",
                     format!(
                         "room is reserved for it on agent {}{others}",
-                        self.hostname(agent)
+                        view.cluster.hostname(agent)
                     ),
                     format!("wait: it starts once {n_awaited} of the tasks there have ended{by}"),
                 )
@@ -56,7 +56,7 @@ impl Core {
                 "preempting",
                 format!(
                     "tasks on agent {} are being stopped to make room for it",
-                    self.hostname(agent)
+                    view.cluster.hostname(agent)
                 ),
                 "wait: it starts once they have exited".to_owned(),
             ),
@@ -69,7 +69,7 @@ impl Core {
             ),
             Cause::Quota(Blocked::Limit { role, needed })
             | Cause::ExceedsQuota(Blocked::Limit { role, needed }) => {
-                self.explain_limit(role, needed)?
+                Self::explain_limit(view, role, needed)?
             }
             Cause::Quota(Blocked::Guarantees { role, name, short })
             | Cause::ExceedsQuota(Blocked::Guarantees { role, name, short }) => {
@@ -87,7 +87,7 @@ impl Core {
                 format!("the agents that it may use have no room for {needs} even when empty"),
                 format!("{add_agent}, or request less"),
             ),
-            Cause::NoAgent if self.agent_conns.is_empty() => (
+            Cause::NoAgent if !view.has_connected_agents => (
                 "no-agent",
                 "the cluster has no connected agents".to_owned(),
                 format!("add an agent with room for {needs}"),
@@ -112,8 +112,8 @@ impl Core {
                 "it is within its role's guarantee, so `allot role preemption on` makes room for it; otherwise {advice}"
             ),
             Remedy::AwaitPreemption => {
-                let at = entry.starved_since.unwrap_or(self.out.now)
-                    + self.demand.preempt_after.unwrap_or_default();
+                let at = entry.starved_since.unwrap_or(view.cluster.now)
+                    + self.preempt_after.unwrap_or_default();
                 format!(
                     "wait: it is within its role's guarantee, and other tasks are preempted for it at {}",
                     at.utc()
@@ -124,12 +124,12 @@ impl Core {
                 quoted(role.as_str())
             ),
         };
-        let advice = match self.demand.pools.note(framework, role, &waiting.key) {
+        let advice = match self.pools.note(framework, role, &waiting.key) {
             Some(note) if note.is_growing() => format!("wait: {}", note.text),
             Some(note) => format!("{advice}; {}", note.text),
-            None if ["no-agent", "too-large"].contains(&kind) => {
-                self.advice_without_note(role, entry).unwrap_or(advice)
-            }
+            None if ["no-agent", "too-large"].contains(&kind) => self
+                .advice_without_note(view, role, entry)
+                .unwrap_or(advice),
             None => advice,
         };
         let kind = if matches!(entry.outcome.cause, Some(Cause::ExceedsQuota(_))) {
@@ -147,11 +147,11 @@ impl Core {
     }
 
     fn explain_limit(
-        &self,
+        view: PlanningView<'_>,
         role: &Role,
         needed: &Resources,
     ) -> Option<(&'static str, String, String)> {
-        let (name, limit) = self
+        let (name, limit) = view
             .shares
             .quotas
             .get(role)?
@@ -163,7 +163,7 @@ impl Core {
             "role {role} is limited to {name} {limit}{unit} by its quota and would need {}{unit}",
             needed.scalar(name)
         );
-        let mut raised = self.shares.quotas.get(role)?.clone();
+        let mut raised = view.shares.quotas.get(role)?.clone();
         raised
             .limits
             .iter_mut()
@@ -181,9 +181,7 @@ impl Core {
         name: &Name,
         short: Fixed,
     ) -> (&'static str, String, String) {
-        let lending = if self.demand.preempt_after.is_some()
-            && !self.demand.restrictions.unlent.contains(role)
-        {
+        let lending = if self.preempt_after.is_some() && !self.restrictions.unlent.contains(role) {
             ", and only tasks that can be preempted may borrow them"
         } else {
             ""
@@ -202,19 +200,20 @@ impl Core {
     /// Lines for `allot why` about the selected frameworks and roles.
     pub(in crate::core) fn why_waiting(
         &self,
+        view: PlanningView<'_>,
         selects: impl Fn(&FrameworkId, &Role) -> bool,
     ) -> Vec<String> {
         let entries = self
-            .active_entries()
+            .active_entries(view)
             .filter(|(id, role, _)| selects(id, role));
         let lines = entries.filter_map(|(id, role, entry)| {
             let WaitReason {
                 key, cause, advice, ..
-            } = self.wait_reason(id, role, entry)?;
+            } = self.wait_reason(view, id, role, entry)?;
             Some(format!(
                 "{} of {} ({} waiting): {cause}; {advice}",
                 truncated(&key),
-                self.framework_name(id),
+                view.cluster.framework_name(id),
                 entry.waiting.count
             ))
         });
@@ -222,9 +221,8 @@ impl Core {
     }
 
     /// Lines for `allot why` about the room that is reserved on an agent.
-    pub(in crate::core) fn why_held(&self, agent: &AgentId) -> Vec<String> {
+    pub(in crate::core) fn why_held(&self, view: PlanningView<'_>, agent: &AgentId) -> Vec<String> {
         let holds = self
-            .demand
             .holds
             .iter()
             .filter(|hold| hold.stage == Stage::Waiting);
@@ -237,7 +235,7 @@ impl Core {
                 "{} is reserved for {} of {} as it becomes free",
                 claim.resources,
                 truncated(&hold.entry.key),
-                self.framework_name(&hold.entry.framework)
+                view.cluster.framework_name(&hold.entry.framework)
             ))
         });
         lines.take(LISTED).collect()

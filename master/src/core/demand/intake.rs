@@ -3,43 +3,62 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use allotment_allocator::{Amounts, Pending};
+use allotment_allocator::{Allocator, Amounts, Pending};
 use allotment_proto::allot;
 use allotment_proto::policy::KEY_LEN_MAX;
-use allotment_types::{AgentId, FrameworkId, Role};
+use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
 use super::statement::{ENTRIES_MAX, Waiting};
 use super::{Demand, Entry, Hold, Stage};
-use crate::core::Core;
+use crate::core::offers::Offers;
+use crate::core::tables::ClusterTables;
 use crate::core::text::truncated;
 use crate::core::views::rows::Size;
 
 /// The most disruption budgets of one framework.
 const BUDGETS_MAX: usize = 100_000;
 
-impl Core {
-    /// A REQUEST with a statement. An invalid one changes nothing.
+/// A statement that passed validation.
+#[derive(Debug)]
+pub(in crate::core) struct ValidStatement {
+    role: Role,
+    waiting: Vec<Waiting>,
+    wire: allot::DemandStatement,
+}
+
+impl ValidStatement {
+    pub(in crate::core) const fn role(&self) -> &Role {
+        &self.role
+    }
+
+    /// The sizes of the waiting tasks.
+    pub(in crate::core) fn sizes(&self) -> impl Iterator<Item = Size> {
+        let shapes = self.waiting.iter().flat_map(|entry| &entry.shapes);
+        shapes.map(|shape| Size::of(&shape.resources))
+    }
+}
+
+impl Demand {
+    /// Replaces the demand of a framework in one role. The caller must request a round.
     pub(in crate::core) fn on_statement(
         &mut self,
+        cluster: ClusterTables<'_>,
+        allocator: &mut dyn Allocator,
         id: &FrameworkId,
-        statement: allot::DemandStatement,
-    ) -> Result<(), String> {
-        let (role, waiting) = self.read_statement(id, &statement)?;
-        let Some(framework) = self.frameworks.get_mut(id) else {
-            return Ok(());
-        };
-        let sizes = waiting
-            .iter()
-            .flat_map(|entry| &entry.shapes)
-            .map(|shape| Size::of(&shape.resources));
-        framework.backlog.state(self.out.now, &role, sizes);
+        statement: ValidStatement,
+    ) {
+        let ValidStatement {
+            role,
+            waiting,
+            wire: statement,
+        } = statement;
 
-        let stated = self.demand.frameworks.entry(id.clone()).or_default();
+        let stated = self.frameworks.entry(id.clone()).or_default();
         stated.listens = true;
         stated.protect_unlabelled = statement.protect_unlabelled();
         if statement.watch_agents() && stated.unreported_agents.is_none() {
-            let mut agents = self.demand.catalog.watch();
-            agents.extend(self.demand.pools.models.keys().cloned());
+            let mut agents = self.catalog.watch();
+            agents.extend(self.pools.models.keys().cloned());
             stated.unreported_agents = Some(agents);
         }
         if waiting.is_empty() && !statement.keep_offers() {
@@ -49,21 +68,21 @@ impl Core {
                 count: 0,
                 hole: false,
             };
-            self.allocator.set_demand(id, &role, Some(nothing));
+            allocator.set_demand(id, &role, Some(nothing));
         } else if stated.idle_roles.remove(&role) {
-            self.allocator.set_demand(id, &role, None);
+            allocator.set_demand(id, &role, None);
         }
         for name in &statement.removed_budgets {
             stated.budgets.remove(name);
         }
         stated.budgets.extend(statement.budgets);
 
-        if self.allocator.plan_settings().is_some() {
+        if allocator.plan_settings().is_some() {
             // The planner reserves for this role, so the module must not.
-            self.allocator.set_pending(id, &role, Some(Vec::new()));
+            allocator.set_pending(id, &role, Some(Vec::new()));
         }
         let (non_borrowers, client) = (
-            &mut self.demand.restrictions.non_borrowers,
+            &mut self.restrictions.non_borrowers,
             (id.clone(), role.clone()),
         );
         if waiting.iter().any(|entry| entry.protected) {
@@ -71,17 +90,19 @@ impl Core {
         } else {
             non_borrowers.remove(&client);
         }
-        self.set_entries(id, role, waiting);
-        Ok(())
+        self.set_entries(cluster, id, role, waiting);
     }
 
-    fn read_statement(
+    /// Validates a statement without changing anything.
+    pub(in crate::core) fn read_statement(
         &self,
+        cluster: ClusterTables<'_>,
+        allocator: &dyn Allocator,
         id: &FrameworkId,
-        statement: &allot::DemandStatement,
-    ) -> Result<(Role, Vec<Waiting>), String> {
+        statement: allot::DemandStatement,
+    ) -> Result<ValidStatement, String> {
         let role = Role::parse(&statement.role).map_err(|error| error.to_string())?;
-        if !self
+        if !cluster
             .frameworks
             .get(id)
             .is_some_and(|framework| framework.roles.contains(&role))
@@ -96,7 +117,7 @@ impl Core {
                 statement.waiting.len()
             ));
         }
-        let stated = self.demand.frameworks.get(id);
+        let stated = self.frameworks.get(id);
         let n_budgets = stated.map_or(0, |stated| stated.budgets.len()) + statement.budgets.len();
         if n_budgets > BUDGETS_MAX
             || statement
@@ -109,7 +130,7 @@ impl Core {
             ));
         }
         let previous = stated.and_then(|stated| stated.roles.get(&role));
-        let preemption_only = self.allocator.plan_settings().is_none();
+        let preemption_only = allocator.plan_settings().is_none();
         let (mut keys, mut waiting) = (BTreeSet::new(), Vec::new());
         for wire in &statement.waiting {
             if !keys.insert(&wire.key) {
@@ -128,12 +149,17 @@ impl Core {
                 ..Waiting::read(wire, previous)?
             });
         }
-        Ok((role, waiting))
+        Ok(ValidStatement {
+            role,
+            waiting,
+            wire: statement,
+        })
     }
 
     /// Records a `Pending` or a `Demand`, for preemption.
     pub(in crate::core) fn state_bundles(
         &mut self,
+        cluster: ClusterTables<'_>,
         id: &FrameworkId,
         role: &Role,
         tasks: &[Pending],
@@ -152,13 +178,19 @@ impl Core {
                 None => waiting.push(entry),
             }
         }
-        self.set_entries(id, role.clone(), waiting);
+        self.set_entries(cluster, id, role.clone(), waiting);
     }
 
-    fn set_entries(&mut self, id: &FrameworkId, role: Role, mut waiting: Vec<Waiting>) {
+    fn set_entries(
+        &mut self,
+        cluster: ClusterTables<'_>,
+        id: &FrameworkId,
+        role: Role,
+        mut waiting: Vec<Waiting>,
+    ) {
         waiting.sort_by_key(|entry| Reverse(entry.priority));
-        let stated = self.demand.frameworks.entry(id.clone()).or_default();
-        if let Some(framework) = self
+        let stated = self.frameworks.entry(id.clone()).or_default();
+        if let Some(framework) = cluster
             .frameworks
             .get(id)
             .filter(|_| !stated.roles.contains_key(&role))
@@ -182,41 +214,46 @@ impl Core {
                 },
                 None => Entry {
                     waiting,
-                    since: self.out.now,
+                    since: cluster.now,
                     ..Entry::default()
                 },
             }
         });
         stated.roles.insert(role, entries.collect());
-        self.offers.want_round();
     }
 
     /// The framework's connection ended, and its demand with it.
-    pub(in crate::core) fn forget_demand(&mut self, id: &FrameworkId) {
-        let Some(stated) = self.demand.frameworks.remove(id) else {
-            return;
+    /// Returns whether it had stated any, in which case a round is needed.
+    pub(in crate::core) fn forget_demand(
+        &mut self,
+        allocator: &mut dyn Allocator,
+        id: &FrameworkId,
+    ) -> bool {
+        let Some(stated) = self.frameworks.remove(id) else {
+            return false;
         };
         for role in &stated.idle_roles {
-            self.allocator.set_demand(id, role, None);
+            allocator.set_demand(id, role, None);
         }
-        self.demand
-            .restrictions
+        self.restrictions
             .non_borrowers
             .retain(|(framework, _)| framework != id);
-        self.demand.holds.retain(|hold| hold.entry.framework != *id);
-        self.offers.want_round();
+        self.holds.retain(|hold| hold.entry.framework != *id);
+        true
     }
 
     /// Counts a launch against its entry at once. The framework's next statement follows the
     /// launch, and a plan in between would reserve or preempt for a task that already runs.
     pub(in crate::core) fn count_launch(
         &mut self,
+        now: Timestamp,
+        offers: &Offers,
         id: &FrameworkId,
         role: &Role,
         agent: &AgentId,
         key: Option<&str>,
     ) {
-        let stated = self.demand.frameworks.get_mut(id);
+        let stated = self.frameworks.get_mut(id);
         let Some(entries) = stated.and_then(|stated| stated.roles.get_mut(role)) else {
             return;
         };
@@ -232,12 +269,12 @@ impl Core {
             ] {
                 *n = n.saturating_sub(1);
             }
-            (entry.since, entry.fits_since, entry.n_declines) = (self.out.now, None, 0);
+            (entry.since, entry.fits_since, entry.n_declines) = (now, None, 0);
         }
         let is_offered = |hold: &Hold| matches!(hold.stage, Stage::Offered(_));
         let is_here = |hold: &Hold| hold.claims.iter().any(|claim| claim.agent == *agent);
         let is_unlabelled = entries.iter().any(|entry| entry.waiting.preemption_only);
-        let holds = self.demand.holds.iter().enumerate().filter(|(_, hold)| {
+        let holds = self.holds.iter().enumerate().filter(|(_, hold)| {
             let is_its = match key {
                 Some(key) => *hold.entry.key == *key && (is_offered(hold) || !hold.preempted),
                 None => is_unlabelled && is_offered(hold) && is_here(hold),
@@ -247,17 +284,15 @@ impl Core {
         let is_accepted = |hold: &Hold| {
             hold.offers()
                 .iter()
-                .any(|number| self.offers.get(*number).is_none())
+                .any(|number| offers.get(*number).is_none())
         };
         if let Some((at, _)) =
             holds.max_by_key(|(_, hold)| (is_accepted(hold), is_offered(hold), is_here(hold)))
         {
-            self.demand.holds.remove(at);
+            self.holds.remove(at);
         }
     }
-}
 
-impl Demand {
     /// The framework withdrew its `Demand`. What it said with `Pending` since then stays.
     pub(in crate::core) fn end_bundle_demand(&mut self, id: &FrameworkId, role: &Role) {
         if let Some(entries) = self

@@ -4,6 +4,9 @@
 //! - `snapshot`: the cluster as the planner sees it. `plan`: the decisions. `apply`: offers and kills.
 //! - `explain`: causes and advice. `report`: what frameworks are told. `operator`: views and settings.
 //! - `pools`: the models of agent pools, and their agents. `shortfall`: the demand that needs more agents.
+//!
+//! [`Demand`] reads the cluster through [`PlanningView`]. It changes only itself and the allocator,
+//! and returns the offers to make or rescind and the tasks to kill.
 
 mod apply;
 mod explain;
@@ -15,18 +18,38 @@ mod report;
 mod shortfall;
 mod snapshot;
 mod statement;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_allocator::Restrictions;
+use allotment_allocator::{Allocator, Restrictions};
 use allotment_proto::allot;
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
+use super::offers::Offers;
+use super::operator::shares::Shares;
+use super::tables::ClusterTables;
 use plan::Outcome;
+pub(super) use plan::Victim;
+pub(super) use pools::{agents_to_deactivate, agents_to_remove};
 use report::Catalog;
+pub(super) use report::first_plan_update;
 use statement::Waiting;
+
+/// The read-only inputs of planning, and of the explanations of a plan.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PlanningView<'a> {
+    pub(super) cluster: ClusterTables<'a>,
+    pub(super) allocator: &'a dyn Allocator,
+    pub(super) shares: &'a Shares,
+    pub(super) offers: &'a Offers,
+    /// The master is still waiting for agents after a restart.
+    pub(super) is_recovering: bool,
+    pub(super) has_connected_agents: bool,
+}
 
 /// The demand of all frameworks. It is soft state: frameworks repeat it to a new leader.
 #[derive(Debug, Default)]
@@ -41,7 +64,7 @@ pub(super) struct Demand {
     /// Planning is rate-limited on large clusters.
     next_plan: Timestamp,
     /// When a round is due for the planner's sake.
-    pub(super) wake: Option<Timestamp>,
+    wake: Option<Timestamp>,
     catalog: Catalog,
     pools: pools::Pools,
 }
@@ -136,6 +159,11 @@ impl Hold {
 }
 
 impl Demand {
+    /// When the planner needs the next allocation round.
+    pub(super) const fn wake(&self) -> Option<Timestamp> {
+        self.wake
+    }
+
     fn entries(&self) -> impl Iterator<Item = (&FrameworkId, &Role, &Entry)> {
         self.frameworks.iter().flat_map(|(id, stated)| {
             stated

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use allotment_proto::allot;
 
-use super::Demand;
 use super::explain::needs;
-use crate::core::out::About;
-use crate::core::registry::{PreemptionRecord, Record};
-use crate::core::{Core, Refusal};
+use super::{Demand, PlanningView};
+use crate::core::io::Refusal;
+use crate::core::registry::PreemptionRecord;
 
 /// The longest preemption delay: a year.
 const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -23,13 +22,13 @@ impl Demand {
     }
 }
 
-impl Core {
-    pub(in crate::core) fn demand_view(&self) -> allot::DemandView {
-        let waiting = self.active_entries().map(|(id, role, entry)| {
-            let reason = self.wait_reason(id, role, entry);
+impl Demand {
+    pub(in crate::core) fn demand_view(&self, view: PlanningView<'_>) -> allot::DemandView {
+        let waiting = self.active_entries(view).map(|(id, role, entry)| {
+            let reason = self.wait_reason(view, id, role, entry);
             allot::WaitingView {
                 framework_id: id.to_string(),
-                framework_name: self.framework_name(id),
+                framework_name: view.cluster.framework_name(id),
                 role: role.to_string(),
                 key: entry.waiting.key.to_string(),
                 needs: needs(&entry.waiting),
@@ -44,14 +43,15 @@ impl Core {
         });
         allot::DemandView {
             waiting: waiting.collect(),
-            preempt_after_seconds: self.demand.preempt_after.map(|delay| delay.as_secs_f64()),
+            preempt_after_seconds: self.preempt_after.map(|delay| delay.as_secs_f64()),
         }
     }
 
+    /// Returns the record to persist, and the message to publish.
     pub(in crate::core) fn operator_set_preemption(
         &mut self,
         request: allot::SetPreemptionRequest,
-    ) -> Result<allot::DemandView, Refusal> {
+    ) -> Result<(PreemptionRecord, String), Refusal> {
         let delay = request.after_seconds.map(|seconds| {
             let delay = Duration::try_from_secs_f64(seconds)
                 .ok()
@@ -63,17 +63,13 @@ impl Core {
             })
         });
         let delay = delay.transpose()?;
-        self.demand.preempt_after = delay;
+        self.preempt_after = delay;
         let after_ms = delay.and_then(|delay| u64::try_from(delay.as_millis()).ok());
-        self.out
-            .persist(Record::Preemption(PreemptionRecord { after_ms }));
+
         let message = delay.map_or_else(
             || "preemption is off".to_owned(),
             |delay| format!("preemption is on, with a delay of {delay:?}"),
         );
-        self.out
-            .publish("preemption-changed", About::default(), message);
-        self.offers.want_round();
-        Ok(self.demand_view())
+        Ok((PreemptionRecord { after_ms }, message))
     }
 }

@@ -8,9 +8,11 @@ use allotment_proto::pools::{CERTIFICATE_PREFIX, MACHINE, MODEL_PREFIX, POOL, PO
 use allotment_proto::{allot, convert, mesos};
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
+use super::{Demand, PlanningView};
 use crate::core::agents::agent::{Agent, AgentState};
+use crate::core::io::Refusal;
 use crate::core::operator::maintenance::Activity;
-use crate::core::{Command, Core, Refusal};
+use crate::core::tables::ClusterTables;
 
 /// How long the pools outlast their controller. This covers its failover.
 const KEPT: Duration = Duration::from_secs(60);
@@ -51,7 +53,7 @@ impl Pools {
     }
 }
 
-impl super::Demand {
+impl Demand {
     /// Whether frameworks need plans even while there are no agents.
     pub(in crate::core) const fn has_had_pools(&self) -> bool {
         self.pools.synced_at.is_some()
@@ -101,11 +103,13 @@ pub(super) fn is_empty(agent: &Agent) -> bool {
     agent.tasks.is_empty() && agent.executors.is_empty()
 }
 
-impl Core {
+impl Demand {
+    /// Takes the pools and notes out of a request. Returns whether a round is needed.
     pub(in crate::core) fn sync_pools(
         &mut self,
-        request: allot::SyncPoolsRequest,
-    ) -> Result<allot::SyncPoolsResponse, Refusal> {
+        now: Timestamp,
+        request: &mut allot::SyncPoolsRequest,
+    ) -> Result<bool, Refusal> {
         if request.pools.len() > POOLS_MAX {
             return Err(Refusal::Invalid(format!(
                 "the request has {} pools; send at most {POOLS_MAX}",
@@ -116,48 +120,49 @@ impl Core {
             let why = format!("a note is too long; use at most {NOTE_LEN_MAX} bytes");
             return Err(Refusal::Invalid(why));
         }
-        let models = request.pools.into_iter().map(|wire| {
+        let models = request.pools.drain(..).map(|wire| {
             let pool = format!("{:.100}", wire.name);
-            Model::read(wire, self.out.now)
+            Model::read(wire, now)
                 .map_err(|why| Refusal::Invalid(format!("pool {pool:?} is invalid: {why}")))
         });
         let models = models.collect::<Result<_, _>>()?;
-        self.set_pools(models, request.notes);
+        Ok(self.set_pools(now, models, std::mem::take(&mut request.notes)))
+    }
 
-        let is_unused = |agent: &Agent| {
-            agent.is_offerable() && is_empty(agent) && agent.total.volumes().next().is_none()
-        };
-        let mut deactivated = self.pool_members(&request.deactivate, |_| true);
-        deactivated.extend(self.pool_members(&request.deactivate_if_empty, is_unused));
-        for id in deactivated {
-            self.on_command(Command::Deactivate(id))?;
-        }
-        for id in self.pool_members(&request.remove, |it| it.session().is_none() || it.silent) {
-            let agent = id.to_string();
-            self.operator_remove_agent(&allot::RemoveAgentRequest { agent })?;
-        }
-        let is_known = self.recovery.is_none() && self.out.now >= self.demand.pools.judged_at;
-        Ok(allot::SyncPoolsResponse {
+    /// The unmet demand and the pools' agents, for the controller.
+    pub(in crate::core) fn pools_response(
+        &self,
+        view: PlanningView<'_>,
+    ) -> allot::SyncPoolsResponse {
+        let is_known = !view.is_recovering && view.cluster.now >= self.pools.judged_at;
+        allot::SyncPoolsResponse {
             demand: if is_known {
-                self.shortfall()
+                self.shortfall(view)
             } else {
                 Vec::new()
             },
-            agents: self.pool_agents(),
+            agents: pool_agents(view.cluster),
             recovering: Some(!is_known),
             masters: Vec::new(),
-        })
-    }
-
-    /// Forgets the pools of a controller that has stopped.
-    pub(super) fn expire_pools(&mut self) {
-        let pools = &self.demand.pools;
-        if !pools.models.is_empty() && pools.synced_at.is_some_and(|at| self.out.now > at + KEPT) {
-            self.set_pools(Vec::new(), Vec::new());
         }
     }
 
-    fn set_pools(&mut self, models: Vec<Model>, notes: Vec<allot::DemandNote>) {
+    /// Forgets the pools of a controller that has stopped.
+    /// Returns whether a round is needed.
+    pub(super) fn expire_pools(&mut self, now: Timestamp) -> bool {
+        let pools = &self.pools;
+        let is_expired =
+            !pools.models.is_empty() && pools.synced_at.is_some_and(|at| now > at + KEPT);
+        is_expired && self.set_pools(now, Vec::new(), Vec::new())
+    }
+
+    /// Returns whether a model or a note has changed.
+    fn set_pools(
+        &mut self,
+        now: Timestamp,
+        models: Vec<Model>,
+        notes: Vec<allot::DemandNote>,
+    ) -> bool {
         let models = models.into_iter().map(|it| (it.agent.id.clone(), it));
         let notes = notes.into_iter().map(|it| {
             let key = (it.framework_id.clone(), it.role.clone(), it.key.clone());
@@ -166,79 +171,109 @@ impl Core {
         let pools = Pools {
             models: models.collect(),
             notes: notes.collect(),
-            synced_at: Some(self.out.now),
-            judged_at: self.demand.pools.judged_at,
+            synced_at: Some(now),
+            judged_at: self.pools.judged_at,
         };
-        let before = std::mem::replace(&mut self.demand.pools, pools);
-        let after = &self.demand.pools;
+        let before = std::mem::replace(&mut self.pools, pools);
+        let after = &self.pools;
         let changed: Vec<&AgentId> = (before.models.keys().chain(after.models.keys()))
             .filter(|id| {
                 let [before, after] = [&before, after].map(|it| Some(&it.models.get(*id)?.wire));
                 before != after
             })
             .collect();
-        let watchers = self.demand.frameworks.values_mut();
+        let watchers = self.frameworks.values_mut();
         for unreported in watchers.filter_map(|stated| stated.unreported_agents.as_mut()) {
             unreported.extend(changed.iter().copied().cloned());
         }
-        if !changed.is_empty() || before.notes != after.notes {
-            self.offers.want_round();
-        }
+        let has_changed = !changed.is_empty() || before.notes != after.notes;
         if !changed.is_empty() {
-            self.demand.pools.judged_at = self.out.now + JUDGING;
+            self.pools.judged_at = now + JUDGING;
         }
+        has_changed
     }
+}
 
-    /// The agents among `ids` that belong to a pool and that `selects` accepts.
-    fn pool_members(&self, ids: &[String], selects: impl Fn(&Agent) -> bool) -> BTreeSet<AgentId> {
-        let agents = ids
-            .iter()
-            .filter_map(|id| self.agents.get(&AgentId::parse(id).ok()?));
-        agents
-            .filter(|agent| membership(agent).is_some() && selects(agent))
-            .map(|agent| agent.id.clone())
-            .collect()
-    }
+/// The agents that the controller asks to deactivate, and that qualify.
+pub(in crate::core) fn agents_to_deactivate(
+    cluster: ClusterTables<'_>,
+    request: &allot::SyncPoolsRequest,
+) -> BTreeSet<AgentId> {
+    let is_unused = |agent: &Agent| {
+        agent.is_offerable() && is_empty(agent) && agent.total.volumes().next().is_none()
+    };
+    let mut deactivated = pool_members(cluster, &request.deactivate, |_| true);
+    deactivated.extend(pool_members(
+        cluster,
+        &request.deactivate_if_empty,
+        is_unused,
+    ));
+    deactivated
+}
 
-    fn pool_agents(&self) -> Vec<allot::PoolAgent> {
-        let now = self.out.now;
-        let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-        let mut newest: BTreeMap<&str, (usize, &Agent)> = BTreeMap::new();
-        let mut views = Vec::new();
-        for agent in self.agents.values() {
-            let Some((pool, machine)) = membership(agent) else {
-                continue;
-            };
-            let known = newest.entry(pool).or_insert((views.len(), agent));
-            if agent.registered_at > known.1.registered_at {
-                *known = (views.len(), agent);
-            }
-            let unused = agent.total.minus(&agent.allocated).unshared();
-            let leaves = agent.maintenance.unavailability.map(|window| window.start);
-            views.push(allot::PoolAgent {
-                id: agent.id.to_string(),
-                pool: pool.to_owned(),
-                machine: machine.to_owned(),
-                hostname: agent.hostname.to_string(),
-                connected: agent.session().is_some() && !agent.silent,
-                unreachable: matches!(agent.state, AgentState::Unreachable { .. }),
-                active: agent.maintenance.activity == Activity::Active,
-                tasks: count(agent.tasks.len() + agent.executors.len()),
-                volumes: count(agent.total.volumes().count()),
-                idle_seconds: match is_empty(agent) {
-                    true => now.since(agent.idle_since).as_secs_f64(),
-                    false => 0.0,
-                },
-                unused: convert::resources_to_wire(&unused, None),
-                remaining_seconds: leaves.map(|at| at.since(now).as_secs_f64()),
-                attributes: Vec::new(),
-            });
+/// The agents that the controller asks to remove, and that are disconnected or silent.
+pub(in crate::core) fn agents_to_remove(
+    cluster: ClusterTables<'_>,
+    request: &allot::SyncPoolsRequest,
+) -> BTreeSet<AgentId> {
+    pool_members(cluster, &request.remove, |it| {
+        it.session().is_none() || it.silent
+    })
+}
+
+/// The agents among `ids` that belong to a pool and that `selects` accepts.
+fn pool_members(
+    cluster: ClusterTables<'_>,
+    ids: &[String],
+    selects: impl Fn(&Agent) -> bool,
+) -> BTreeSet<AgentId> {
+    let agents = ids
+        .iter()
+        .filter_map(|id| cluster.agents.get(&AgentId::parse(id).ok()?));
+    agents
+        .filter(|agent| membership(agent).is_some() && selects(agent))
+        .map(|agent| agent.id.clone())
+        .collect()
+}
+
+fn pool_agents(cluster: ClusterTables<'_>) -> Vec<allot::PoolAgent> {
+    let now = cluster.now;
+    let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+    let mut newest: BTreeMap<&str, (usize, &Agent)> = BTreeMap::new();
+    let mut views = Vec::new();
+    for agent in cluster.agents.values() {
+        let Some((pool, machine)) = membership(agent) else {
+            continue;
+        };
+        let known = newest.entry(pool).or_insert((views.len(), agent));
+        if agent.registered_at > known.1.registered_at {
+            *known = (views.len(), agent);
         }
-        for (at, agent) in newest.into_values() {
-            let declared = agent.info.attributes.iter().cloned();
-            let features = allotment_proto::features::attribute(&agent.info);
-            views[at].attributes = declared.chain(features).collect();
-        }
-        views
+        let unused = agent.total.minus(&agent.allocated).unshared();
+        let leaves = agent.maintenance.unavailability.map(|window| window.start);
+        views.push(allot::PoolAgent {
+            id: agent.id.to_string(),
+            pool: pool.to_owned(),
+            machine: machine.to_owned(),
+            hostname: agent.hostname.to_string(),
+            connected: agent.session().is_some() && !agent.silent,
+            unreachable: matches!(agent.state, AgentState::Unreachable { .. }),
+            active: agent.maintenance.activity == Activity::Active,
+            tasks: count(agent.tasks.len() + agent.executors.len()),
+            volumes: count(agent.total.volumes().count()),
+            idle_seconds: match is_empty(agent) {
+                true => now.since(agent.idle_since).as_secs_f64(),
+                false => 0.0,
+            },
+            unused: convert::resources_to_wire(&unused, None),
+            remaining_seconds: leaves.map(|at| at.since(now).as_secs_f64()),
+            attributes: Vec::new(),
+        });
     }
+    for (at, agent) in newest.into_values() {
+        let declared = agent.info.attributes.iter().cloned();
+        let features = allotment_proto::features::attribute(&agent.info);
+        views[at].attributes = declared.chain(features).collect();
+    }
+    views
 }

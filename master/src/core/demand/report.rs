@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use allotment_allocator::{Allocation, Unavailability};
+use allotment_allocator::{Allocation, Allocator, Unavailability};
 use allotment_proto::allot::{PlanUpdate, plan_update};
 use allotment_types::{AgentId, FrameworkId, Resources, Timestamp};
 use prost::Message;
 
-use super::Demand;
+use super::{Demand, PlanningView};
+use crate::core::io::ConnId;
 use crate::core::offers::{Outgoing, offer_to_wire};
-use crate::core::{ConnId, Core};
+use crate::core::operator::shares::Shares;
 
 /// The least time between two lists of reasons for one framework.
 const REASONS_EVERY: Duration = Duration::from_millis(200);
@@ -42,41 +43,31 @@ impl Demand {
     }
 }
 
-impl Core {
-    /// What comes with SUBSCRIBED; `None` when the allocation module does not support planning.
-    pub(in crate::core) fn first_plan_update(&self) -> Option<Box<PlanUpdate>> {
-        self.allocator.plan_settings()?;
-        Some(Box::new(PlanUpdate {
-            configured_roles: Some(self.configured_roles()),
-            ..PlanUpdate::default()
-        }))
-    }
-
-    fn configured_roles(&self) -> plan_update::Roles {
-        let roles = self.shares.weights.keys().chain(self.shares.quotas.keys());
-        plan_update::Roles {
-            names: roles.map(ToString::to_string).chain(self.teams()).collect(),
-        }
-    }
-
+impl Demand {
     /// Adds what changed to the events of this round.
-    pub(in crate::core) fn report_plan(&mut self, outgoing: &mut Outgoing) {
-        self.expire_pools();
+    /// `teams` lists the teams' names. Returns whether another round is needed.
+    pub(in crate::core) fn report_plan(
+        &mut self,
+        view: PlanningView<'_>,
+        teams: impl Fn() -> Vec<String>,
+        outgoing: &mut Outgoing,
+    ) -> bool {
+        let mut wants_round = self.expire_pools(view.cluster.now);
         let listeners: Vec<FrameworkId> = self
-            .demand
             .frameworks
             .iter()
             .filter(|(_, stated)| stated.listens)
             .map(|(id, _)| id.clone())
             .collect();
         if !listeners.is_empty() {
-            self.compare_catalog();
+            self.compare_catalog(view);
         }
         for id in listeners {
-            if let Some(update) = self
-                .plan_update(&id)
-                .filter(|update| *update != PlanUpdate::default())
-            {
+            let Some((update, is_truncated)) = self.plan_update(view, &id, &teams) else {
+                continue;
+            };
+            wants_round |= is_truncated;
+            if update != PlanUpdate::default() {
                 let plan = outgoing.entry(id).or_default().plan.get_or_insert_default();
                 **plan = PlanUpdate {
                     earmarks: std::mem::take(&mut plan.earmarks),
@@ -84,16 +75,21 @@ impl Core {
                 };
             }
         }
+        wants_round
     }
 
-    fn compare_catalog(&mut self) {
-        let catalog = &mut self.demand.catalog;
-        if self.out.now < catalog.next_comparison {
+    fn compare_catalog(&mut self, view: PlanningView<'_>) {
+        let catalog = &mut self.catalog;
+        if view.cluster.now < catalog.next_comparison {
             return;
         }
-        catalog.next_comparison =
-            self.out.now + COMPARE_PAUSE * u32::try_from(self.agents.len()).unwrap_or(u32::MAX);
-        let offerable = self.agents.values().filter(|agent| agent.is_offerable());
+        catalog.next_comparison = view.cluster.now
+            + COMPARE_PAUSE * u32::try_from(view.cluster.agents.len()).unwrap_or(u32::MAX);
+        let offerable = view
+            .cluster
+            .agents
+            .values()
+            .filter(|agent| agent.is_offerable());
         let current = offerable.map(|agent| {
             (
                 agent.id.clone(),
@@ -114,7 +110,6 @@ impl Core {
             .filter(|id| before.get(*id) != catalog.agents.get(*id))
             .collect();
         for unreported in self
-            .demand
             .frameworks
             .values_mut()
             .filter_map(|stated| stated.unreported_agents.as_mut())
@@ -123,11 +118,17 @@ impl Core {
         }
     }
 
-    fn plan_update(&mut self, id: &FrameworkId) -> Option<PlanUpdate> {
-        let (now, framework) = (self.out.now, self.frameworks.get(id)?);
-        let stated = self.demand.frameworks.get(id)?;
+    /// The update for one framework, and whether its list of agents reached the size limit.
+    fn plan_update(
+        &mut self,
+        view: PlanningView<'_>,
+        id: &FrameworkId,
+        teams: impl Fn() -> Vec<String>,
+    ) -> Option<(PlanUpdate, bool)> {
+        let (now, framework) = (view.cluster.now, view.cluster.frameworks.get(id)?);
+        let stated = self.frameworks.get(id)?;
         let mut update = PlanUpdate {
-            configured_roles: (!stated.knows_roles).then(|| self.configured_roles()),
+            configured_roles: (!stated.knows_roles).then(|| configured_roles(view.shares, teams())),
             ..PlanUpdate::default()
         };
         let entries = stated
@@ -136,11 +137,11 @@ impl Core {
             .flat_map(|(role, entries)| entries.iter().map(move |entry| (role, entry)));
         let reasons: Option<Vec<_>> = (stated.next_reasons <= now).then(|| {
             entries
-                .filter_map(|(role, entry)| self.wait_reason(id, role, entry))
+                .filter_map(|(role, entry)| self.wait_reason(view, id, role, entry))
                 .collect()
         });
 
-        let stated = self.demand.frameworks.get_mut(id)?;
+        let stated = self.frameworks.get_mut(id)?;
         stated.knows_roles = true;
         if let Some(reasons) = reasons {
             if !reasons.is_empty() {
@@ -157,11 +158,12 @@ impl Core {
             .as_mut()
             .and_then(BTreeSet::pop_first)
         {
-            let Some(agent) = self
+            let Some(agent) = view
+                .cluster
                 .agents
                 .get(&agent_id)
-                .filter(|_| self.demand.catalog.agents.contains_key(&agent_id))
-                .or_else(|| Some(&self.demand.pools.models.get(&agent_id)?.agent))
+                .filter(|_| self.catalog.agents.contains_key(&agent_id))
+                .or_else(|| Some(&self.pools.models.get(&agent_id)?.agent))
             else {
                 update.removed_agents.push(agent_id.to_string());
                 continue;
@@ -176,10 +178,29 @@ impl Core {
             len += description.encoded_len();
             update.agents.push(description);
             if len >= AGENTS_LEN_MAX {
-                self.offers.want_round();
                 break;
             }
         }
-        Some(update)
+        Some((update, len >= AGENTS_LEN_MAX))
+    }
+}
+
+/// What comes with SUBSCRIBED; `None` when the allocation module does not support planning.
+pub(in crate::core) fn first_plan_update(
+    allocator: &dyn Allocator,
+    shares: &Shares,
+    teams: impl Fn() -> Vec<String>,
+) -> Option<Box<PlanUpdate>> {
+    allocator.plan_settings()?;
+    Some(Box::new(PlanUpdate {
+        configured_roles: Some(configured_roles(shares, teams())),
+        ..PlanUpdate::default()
+    }))
+}
+
+fn configured_roles(shares: &Shares, teams: Vec<String>) -> plan_update::Roles {
+    let roles = shares.weights.keys().chain(shares.quotas.keys());
+    plan_update::Roles {
+        names: roles.map(ToString::to_string).chain(teams).collect(),
     }
 }

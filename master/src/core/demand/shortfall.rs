@@ -14,8 +14,7 @@ use allotment_types::{Fixed, FrameworkId, Resources, Role};
 use super::plan::{Blocked, Ledger};
 use super::pools::{Model, is_empty, membership};
 use super::statement::{Shape, Waiting};
-use super::{Entry, quota_charge};
-use crate::core::Core;
+use super::{Demand, Entry, PlanningView, quota_charge};
 use crate::core::agents::agent::Agent;
 
 /// After this many tries of a task on an agent, further entries wait for a later call.
@@ -126,42 +125,51 @@ fn charge_of(waiting: &Waiting) -> Resources {
     })
 }
 
-impl Core {
+impl Demand {
     /// Why the pools have said nothing about an entry that needs another agent.
-    pub(super) fn advice_without_note(&self, role: &Role, entry: &Entry) -> Option<String> {
-        if self.demand.pools.models.is_empty() {
+    pub(super) fn advice_without_note(
+        &self,
+        view: PlanningView<'_>,
+        role: &Role,
+        entry: &Entry,
+    ) -> Option<String> {
+        if self.pools.models.is_empty() {
             None
-        } else if within_limits(&self.ledger(), role, &charge_of(&entry.waiting)) == 0 {
+        } else if within_limits(&Self::ledger(view), role, &charge_of(&entry.waiting)) == 0 {
             Some(format!(
                 "no pool grows for it, because it would exceed a quota limit of role {role}; see \
                  `allot role list`"
             ))
         } else {
-            (self.out.now.since(entry.since) < DECISION_TIME)
+            (view.cluster.now.since(entry.since) < DECISION_TIME)
                 .then(|| "wait: the pools are about to decide whether to grow for it".to_owned())
         }
     }
 
-    pub(super) fn shortfall(&self) -> Vec<allot::PoolDemand> {
-        let mut entries: Vec<_> = self.active_entries().collect();
-        if self.demand.pools.models.is_empty() || entries.is_empty() {
+    pub(super) fn shortfall(&self, view: PlanningView<'_>) -> Vec<allot::PoolDemand> {
+        let mut entries: Vec<_> = self.active_entries(view).collect();
+        if self.pools.models.is_empty() || entries.is_empty() {
             return Vec::new();
         }
         entries.sort_by_key(|(.., entry)| (Reverse(entry.waiting.priority), entry.since));
-        let offerable = self.agents.values().filter(|agent| agent.is_offerable());
+        let offerable = view
+            .cluster
+            .agents
+            .values()
+            .filter(|agent| agent.is_offerable());
         let hosts = offerable.map(|agent| (agent, agent.total.minus(&agent.allocated).unshared()));
         let mut room = Room {
             hosts: hosts.collect(),
             work: 0,
         };
-        let mut ledger = self.ledger();
+        let mut ledger = Self::ledger(view);
         for (_, idle) in room.hosts.iter().filter(|_| !ledger.quotas.is_empty()) {
             ledger.free.add(&quota_charge(idle));
         }
         let mut rows = Vec::new();
         for (framework, role, entry) in entries {
             if rows.len() < ENTRIES_MAX && room.work < WORK_MAX {
-                rows.extend(self.rows((framework, role, entry), &mut room, &mut ledger));
+                rows.extend(self.rows(view, (framework, role, entry), &mut room, &mut ledger));
             }
         }
         rows
@@ -170,6 +178,7 @@ impl Core {
     /// One row, or two if guarantees must be covered before the entry's first unit can start.
     fn rows(
         &self,
+        view: PlanningView<'_>,
         (framework, role, entry): (&FrameworkId, &Role, &Entry),
         room: &mut Room<'_>,
         ledger: &mut Ledger<'_>,
@@ -181,7 +190,7 @@ impl Core {
         if units == 0 {
             return Vec::new();
         }
-        let mut row = self.row(framework, role, entry);
+        let mut row = self.row(view, framework, role, entry);
         let has_pool = |shape: &allot::PoolShape| {
             let mut pools = shape.pools.iter();
             pools.any(|fit| fit.verdict() == Verdict::Fits)
@@ -203,8 +212,9 @@ impl Core {
         }
         let is_open = |agent: &Agent| {
             let leaves = agent.maintenance.unavailability.map(|window| window.start);
-            (leaves.zip(waiting.needs_time())).is_none_or(|(at, time)| self.out.now + time <= at)
-                && self.allocator.may_offer(framework, role, &agent.id)
+            (leaves.zip(waiting.needs_time()))
+                .is_none_or(|(at, time)| view.cluster.now + time <= at)
+                && view.allocator.may_offer(framework, role, &agent.id)
         };
         // A unit of several tasks is placed at a time, and the first incomplete one is reported.
         let is_gang = waiting.n_tasks() > 1;
@@ -226,7 +236,7 @@ impl Core {
             }
         }
         for (index, shape) in waiting.shapes.iter().enumerate() {
-            let models = self.demand.pools.models.values();
+            let models = self.pools.models.values();
             for (fit, model) in row.shapes[index].pools.iter_mut().zip(models) {
                 let group = group_of(shape, &model.agent).filter(|(_, most)| *most < u32::MAX);
                 fit.capacity = group.map(|(group, most)| {
@@ -250,9 +260,9 @@ impl Core {
         charge: &Resources,
     ) -> Option<u32> {
         let is_kept = |owner: &Role| {
-            self.demand.preempt_after.is_none()
+            self.preempt_after.is_none()
                 || waiting.protected
-                || self.demand.restrictions.unlent.contains(owner)
+                || self.restrictions.unlent.contains(owner)
         };
         let checked = ledger.check_headroom(role, charge, &Resources::EMPTY, is_kept);
         let Err(Blocked::Guarantees { name, short, .. }) = checked else {
@@ -263,10 +273,16 @@ impl Core {
     }
 
     /// An entry's row, with nothing missing yet.
-    fn row(&self, framework: &FrameworkId, role: &Role, entry: &Entry) -> allot::PoolDemand {
+    fn row(
+        &self,
+        view: PlanningView<'_>,
+        framework: &FrameworkId,
+        role: &Role,
+        entry: &Entry,
+    ) -> allot::PoolDemand {
         let waiting = &entry.waiting;
         let shapes = waiting.shapes.iter().map(|shape| {
-            let models = self.demand.pools.models.values();
+            let models = self.pools.models.values();
             let pools = models.map(|model| allot::PoolFit {
                 pool: model.wire.name.clone(),
                 verdict: verdict(model, role, waiting, shape).into(),
@@ -281,10 +297,10 @@ impl Core {
         });
         allot::PoolDemand {
             framework_id: framework.to_string(),
-            framework_name: self.framework_name(framework),
+            framework_name: view.cluster.framework_name(framework),
             role: role.to_string(),
             key: waiting.key.to_string(),
-            waited_seconds: self.out.now.since(entry.since).as_secs_f64(),
+            waited_seconds: view.cluster.now.since(entry.since).as_secs_f64(),
             shapes: shapes.collect(),
             needs_seconds: waiting.needs_time().map(|time| time.as_secs_f64()),
             ..allot::PoolDemand::default()

@@ -7,9 +7,9 @@ use allotment_proto::policy::{RunTime, TaskPolicy};
 use allotment_types::{ExecutorId, FrameworkId, Resources, Role};
 
 use super::plan::{Host, Ledger, Occupant, Shares, Snapshot};
-use super::{Entry, quota_charge};
+use super::{Demand, Entry, PlanningView, quota_charge};
 use crate::core::agents::agent::Agent;
-use crate::core::{Core, Tally};
+use crate::core::views::tally::Tally;
 
 /// The policy of a task without labels.
 static UNLABELLED: TaskPolicy = TaskPolicy {
@@ -26,39 +26,47 @@ static PROTECTED: TaskPolicy = TaskPolicy {
     budget: Some(String::new()),
 };
 
-impl Core {
+impl Demand {
     /// The entries that wait in roles that take offers.
-    pub(super) fn active_entries(&self) -> impl Iterator<Item = (&FrameworkId, &Role, &Entry)> {
-        self.demand.entries().filter(|(id, role, entry)| {
+    pub(super) fn active_entries(
+        &self,
+        view: PlanningView<'_>,
+    ) -> impl Iterator<Item = (&FrameworkId, &Role, &Entry)> {
+        self.entries().filter(move |(id, role, entry)| {
             entry.waiting.count > 0
-                && self.frameworks.get(*id).is_some_and(|framework| {
+                && view.cluster.frameworks.get(*id).is_some_and(|framework| {
                     framework.roles.contains(*role) && !framework.suppressed.contains(*role)
                 })
         })
     }
 
     /// `None` when there is nothing to plan.
-    pub(super) fn snapshot(&self) -> Option<Snapshot<'_>> {
-        let (now, preempt_after) = (self.out.now, self.demand.preempt_after);
-        let frameworks = &self.demand.frameworks;
-        if self.recovery.is_some()
+    pub(super) fn snapshot<'a>(&'a self, view: PlanningView<'a>) -> Option<Snapshot<'a>> {
+        let (now, preempt_after) = (view.cluster.now, self.preempt_after);
+        let frameworks = &self.frameworks;
+        if view.is_recovering
             || (preempt_after.is_none() && !frameworks.values().any(|stated| stated.listens))
         {
             return None;
         }
         let entries: Vec<_> = self
-            .active_entries()
+            .active_entries(view)
             .filter(|(.., entry)| preempt_after.is_some() || !entry.waiting.preemption_only)
             .collect();
         if entries.is_empty() {
             return None;
         }
-        let (mut hosts, mut total, mut ledger) = (Vec::new(), Tally::default(), self.ledger());
+        let (mut hosts, mut total, mut ledger) = (Vec::new(), Tally::default(), Self::ledger(view));
         let mut disruptions: BTreeMap<(&FrameworkId, &str), u32> = BTreeMap::new();
-        for agent in self.agents.values().filter(|agent| agent.is_offerable()) {
+        for agent in view
+            .cluster
+            .agents
+            .values()
+            .filter(|agent| agent.is_offerable())
+        {
             let (idle, occupants) = (
                 agent.total.minus(&agent.allocated).unshared(),
-                self.occupants(agent),
+                self.occupants(view, agent),
             );
             total.add(&agent.total);
             if !ledger.quotas.is_empty() {
@@ -88,7 +96,7 @@ impl Core {
                 .and_then(|stated| stated.budgets.get(*budget));
             *running = minimum.map_or(0, |minimum| running.saturating_sub(*minimum));
         }
-        let excluded = self
+        let excluded = view
             .allocator
             .plan_settings()
             .unwrap_or_default()
@@ -97,10 +105,10 @@ impl Core {
             total
                 .to_resources()
                 .filter(|name, _| !excluded.contains(name)),
-            &self.shares.weights,
+            &view.shares.weights,
         );
         let mut unstated = Vec::new();
-        for (id, framework) in &self.frameworks {
+        for (id, framework) in view.cluster.frameworks {
             for (role, held) in &framework.held {
                 shares.add(id, role, &held.allocated.to_resources());
             }
@@ -117,10 +125,10 @@ impl Core {
         }
         Some(Snapshot {
             now,
-            allocator: &*self.allocator,
+            allocator: view.allocator,
             preempt_after,
             hosts,
-            unlent: &self.demand.restrictions.unlent,
+            unlent: &self.restrictions.unlent,
             entries,
             unstated,
             disruptions,
@@ -130,18 +138,18 @@ impl Core {
     }
 
     /// The guaranteed roles of frameworks that state no demand, and so could not reclaim a loan.
-    pub(super) fn unlent_roles(&self) -> BTreeSet<Role> {
-        if self.shares.quotas.is_empty() {
+    pub(super) fn unlent_roles(&self, view: PlanningView<'_>) -> BTreeSet<Role> {
+        if view.shares.quotas.is_empty() {
             return BTreeSet::new();
         }
         let is_guaranteed = |role: &Role| {
-            self.shares
+            view.shares
                 .quotas
                 .get(role)
                 .is_some_and(|quota| !quota.guarantees.is_empty())
         };
-        let silent = self.frameworks.values().filter(|framework| {
-            framework.conn().is_some() && !self.demand.frameworks.contains_key(&framework.id)
+        let silent = view.cluster.frameworks.values().filter(|framework| {
+            framework.conn().is_some() && !self.frameworks.contains_key(&framework.id)
         });
         silent
             .flat_map(|framework| &framework.roles)
@@ -150,10 +158,10 @@ impl Core {
     }
 
     /// Consumption without outstanding offers.
-    pub(super) fn ledger(&self) -> Ledger<'_> {
-        let quotas = &self.shares.quotas;
+    pub(super) fn ledger(view: PlanningView<'_>) -> Ledger<'_> {
+        let quotas = &view.shares.quotas;
         let consumed = |role: &Role| {
-            self.allocator
+            view.allocator
                 .consumed(role)
                 .into_iter()
                 .fold(Resources::EMPTY, |sum, (name, amount)| {
@@ -170,7 +178,7 @@ impl Core {
             free: Resources::EMPTY,
             promised: Resources::EMPTY,
         };
-        for (_, offer) in self.offers.iter().filter(|_| !quotas.is_empty()) {
+        for (_, offer) in view.offers.iter().filter(|_| !quotas.is_empty()) {
             ledger.change_used(
                 &offer.grant.role,
                 &quota_charge(&offer.grant.resources),
@@ -180,11 +188,12 @@ impl Core {
         ledger
     }
 
-    fn occupants<'a>(&'a self, agent: &'a Agent) -> Vec<Occupant<'a>> {
+    fn occupants<'a>(&'a self, view: PlanningView<'a>, agent: &'a Agent) -> Vec<Occupant<'a>> {
         let mut occupants: Vec<Occupant<'a>> = Vec::with_capacity(agent.tasks.len());
         let mut groups: BTreeMap<&(FrameworkId, ExecutorId), usize> = BTreeMap::new();
         for (framework, id) in &agent.tasks {
-            let task = self
+            let task = view
+                .cluster
                 .frameworks
                 .get(framework)
                 .and_then(|framework| framework.tasks.get(id));
@@ -215,7 +224,6 @@ impl Core {
             }
             let policy = task.policy.as_deref().unwrap_or_else(|| {
                 if self
-                    .demand
                     .frameworks
                     .get(framework)
                     .is_some_and(|stated| stated.protect_unlabelled)

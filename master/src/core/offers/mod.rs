@@ -18,12 +18,12 @@ use allotment_proto::{allot, features, mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, Timestamp};
 use prost::Message;
 
+use super::Core;
 use super::agents::agent::Agent;
 use super::frameworks::framework::Framework;
 use super::operator::maintenance::unavailability_to_wire;
 use super::out::event_of;
 use super::timers::Timer;
-use super::{Core, CoreConfig};
 use events::Fate;
 
 /// One OFFERS event carries about this many bytes of offers at most; clients refuse records
@@ -53,6 +53,16 @@ pub(super) struct Offer {
     pub(super) expires_at: Timestamp,
 }
 
+/// How long offers stay valid, and how often allocation rounds run.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OfferTiming {
+    pub(super) timeout: Duration,
+    /// The shortest time between two rounds.
+    pub(super) coalesce: Duration,
+    /// The longest time between two rounds.
+    pub(super) interval: Duration,
+}
+
 /// The outstanding offers, and when the next round is due.
 #[derive(Debug)]
 pub(super) struct Offers {
@@ -76,15 +86,15 @@ pub(super) struct Offers {
 }
 
 impl Offers {
-    pub(super) fn new(config: &CoreConfig) -> Self {
+    pub(super) fn new(master_id: &str, timing: OfferTiming) -> Self {
         Self {
-            prefix: format!("{}-O", config.info.id),
+            prefix: format!("{master_id}-O"),
             next: 0,
             first_fresh: 0,
             outstanding: BTreeMap::new(),
-            timeout: config.offer_timeout,
-            coalesce: config.allocation_coalesce,
-            interval: config.allocation_interval,
+            timeout: timing.timeout,
+            coalesce: timing.coalesce,
+            interval: timing.interval,
             wanted: false,
             wanted_since: None,
             unfinished: false,
@@ -112,6 +122,16 @@ impl Offers {
             .outstanding
             .range(after.map_or(0, |number| number + 1)..);
         later.map(|(number, offer)| (*number, offer))
+    }
+
+    /// The offers that were made at least `age` ago, oldest first.
+    pub(super) fn older_than(
+        &self,
+        now: Timestamp,
+        age: Duration,
+    ) -> impl Iterator<Item = (u64, &Offer)> {
+        self.iter()
+            .take_while(move |(_, offer)| offer.expires_at + age <= now + self.timeout)
     }
 
     /// The number of an offer id of this master run.
@@ -203,7 +223,7 @@ impl Core {
             .allocator
             .next_deadline()
             .into_iter()
-            .chain(self.demand.wake)
+            .chain(self.demand.wake())
             .min()
             .map(|at| at.max(soonest));
         Some(filter.map_or(regular, |at| at.min(regular)))

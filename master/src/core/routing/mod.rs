@@ -3,5 +3,6 @@
 //! Each file builds the inputs of one component, calls it, and carries out its decisions.
 
 mod accounting;
+mod demand;
 mod network;
 mod store;

@@ -1,7 +1,6 @@
 //! Persists the store's changes, and notifies watchers and the components that depend on them.
 
 use allotment_proto::allot;
-use prost::Message as _;
 
 use crate::access;
 use crate::core::registry::{Record, StoreRecord};
@@ -25,13 +24,6 @@ impl Core {
         for deletion in self.store.expire(self.out.now) {
             self.on_store_changed(deletion);
         }
-    }
-
-    /// The names of the teams in the access table.
-    pub(in crate::core) fn teams(&self) -> Vec<String> {
-        let table = self.store.entries(access::NAMESPACE).get(access::KEY);
-        let teams = table.and_then(|table| allot::AccessTableTeams::decode(&*table.value).ok());
-        teams.unwrap_or_default().teams
     }
 
     fn on_store_changed(&mut self, change: StoreRecord) {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use allotment_proto::allot;
 use allotment_types::Timestamp;
+use prost::Message as _;
 
 use super::io::Refusal;
 use super::registry::{Namespace, StoreChange, StoreRecord, StoredEntry};
@@ -235,6 +236,13 @@ impl Store {
         self.spaces
             .get(namespace)
             .map_or(&EMPTY, |space| &space.entries)
+    }
+
+    /// The names of the teams in the access table.
+    pub(super) fn teams(&self) -> Vec<String> {
+        let table = self.entries(access::NAMESPACE).get(access::KEY);
+        let teams = table.and_then(|table| allot::AccessTableTeams::decode(&*table.value).ok());
+        teams.unwrap_or_default().teams
     }
 
     /// The empty namespace has one entry without a value for each other namespace.

@@ -1,8 +1,9 @@
 //! A small cluster for the unit tests of components.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use allotment_allocator::Grant;
+use allotment_allocator::{AgentSpec, Allocator, Drf, Grant};
 use allotment_proto::mesos::TaskState;
 use allotment_proto::{convert, details, mesos};
 use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
@@ -11,6 +12,7 @@ use super::ClusterTables;
 use crate::core::agents::agent::{Agent, AgentState};
 use crate::core::frameworks::framework::{Checked, Framework, FrameworkState};
 use crate::core::io::ConnId;
+use crate::core::offers::{OfferTiming, Offers};
 use crate::core::tasks::task::Task;
 
 /// One registered agent with 4 CPUs, and one connected framework in the role `*`.
@@ -62,6 +64,34 @@ impl ClusterFixture {
 
     pub(in crate::core) const fn tables(&self) -> ClusterTables<'_> {
         ClusterTables::new(self.now, &self.agents, &self.frameworks)
+    }
+
+    /// An allocator that knows the agent and the framework.
+    pub(in crate::core) fn allocator(&self) -> Box<dyn Allocator> {
+        let agent = &self.agents[&self.agent];
+        let spec = AgentSpec {
+            total: agent.capacity(),
+            used: Vec::new(),
+            hostname: agent.hostname.to_string(),
+            attributes: agent.attributes(),
+            domain: agent.domain(),
+        };
+        let mut allocator = Drf::default();
+        allocator.add_agent(&self.agent, spec);
+        allocator.set_agent_active(&self.agent, true);
+        allocator.add_framework(&self.framework, self.frameworks[&self.framework].spec());
+        Box::new(allocator)
+    }
+
+    /// An empty offers component of the master `m`. Offers expire after 300 s, and rounds are
+    /// between 10 ms and 1 s apart.
+    pub(in crate::core) fn offers() -> Offers {
+        let timing = OfferTiming {
+            timeout: Duration::from_secs(300),
+            coalesce: Duration::from_millis(10),
+            interval: Duration::from_secs(1),
+        };
+        Offers::new("m", timing)
     }
 
     /// A grant to the framework.

@@ -126,7 +126,10 @@ impl Core {
             ));
         }
         lines.extend(self.why_withheld(framework));
-        lines.extend(self.why_waiting(|id, _| *id == framework.id));
+        lines.extend(
+            self.demand
+                .why_waiting(self.planning_view(), |id, _| *id == framework.id),
+        );
         lines.extend(self.why_kept(|kept| kept.framework == framework.id));
         lines.extend(self.grouped(self.allocator.explain(now, &framework.id)));
         lines.extend(self.why_undecided());
@@ -307,7 +310,7 @@ impl Core {
                 ));
             }
         }
-        lines.extend(self.why_held(&agent.id));
+        lines.extend(self.demand.why_held(self.planning_view(), &agent.id));
         lines.extend(self.why_sharing_of_agent(&agent.id));
         lines
     }
@@ -380,7 +383,10 @@ impl Core {
         )];
         if let Ok(role) = Role::parse(&view.name) {
             lines.extend(self.why_sharing_of_role(&role));
-            lines.extend(self.why_waiting(|_, waits_in| *waits_in == role));
+            lines.extend(
+                self.demand
+                    .why_waiting(self.planning_view(), |_, waits_in| *waits_in == role),
+            );
         }
         for framework in self.frameworks.values() {
             let Some(role) = framework.roles.iter().find(|r| r.as_str() == view.name) else {

@@ -67,12 +67,12 @@ pub(super) struct Plan {
 }
 
 #[derive(Debug)]
-pub(super) struct Victim {
-    pub(super) agent: AgentId,
-    pub(super) framework: FrameworkId,
-    pub(super) task: TaskId,
-    pub(super) for_role: Role,
-    pub(super) for_size: Resources,
+pub(in crate::core) struct Victim {
+    pub(in crate::core) agent: AgentId,
+    pub(in crate::core) framework: FrameworkId,
+    pub(in crate::core) task: TaskId,
+    pub(in crate::core) for_role: Role,
+    pub(in crate::core) for_size: Resources,
 }
 
 /// An entry during planning.

@@ -223,8 +223,9 @@ impl Core {
             .policy
             .as_ref()
             .and_then(|policy| policy.demand.as_deref());
-        self.count_launch(id, &pool.role, &pool.agent, key);
         let now = self.out.now;
+        self.demand
+            .count_launch(now, &self.offers, id, &pool.role, &pool.agent, key);
         let framework = self.frameworks.get_mut(id)?;
         let agent = self.agents.get_mut(&pool.agent)?;
         let Asked {

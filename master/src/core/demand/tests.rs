@@ -1,0 +1,115 @@
+//! Tests of [`Demand`] with a real allocator and without a `Core`.
+
+use allotment_proto::{convert, mesos};
+
+use super::*;
+use crate::core::tables::fixture::{ClusterFixture, cpus};
+
+/// The demand component and its inputs.
+struct DemandFixture {
+    demand: Demand,
+    cluster: ClusterFixture,
+    allocator: Box<dyn Allocator>,
+    offers: Offers,
+}
+
+impl DemandFixture {
+    fn new() -> Self {
+        let cluster = ClusterFixture::new();
+        Self {
+            demand: Demand::new(None, None),
+            allocator: cluster.allocator(),
+            offers: ClusterFixture::offers(),
+            cluster,
+        }
+    }
+
+    /// States one waiting task of this size in `role`.
+    fn state(&mut self, role: &str, size: &Resources) -> Result<(), String> {
+        let shape = allot::TaskShape {
+            resources: convert::resources_to_wire(size, None),
+            ..Default::default()
+        };
+        let waiting = allot::WaitingTasks {
+            key: "job".to_owned(),
+            tasks: vec![shape],
+            count: 1,
+            ..Default::default()
+        };
+        let statement = allot::DemandStatement {
+            role: role.to_owned(),
+            waiting: vec![waiting],
+            ..Default::default()
+        };
+        let (cluster, id) = (self.cluster.tables(), &self.cluster.framework);
+        let statement = self
+            .demand
+            .read_statement(cluster, &*self.allocator, id, statement)?;
+        self.demand
+            .on_statement(cluster, &mut *self.allocator, id, statement);
+        Ok(())
+    }
+
+    /// Plans once, and returns the waiting entries.
+    fn plan(&mut self) -> Vec<allot::WaitingView> {
+        let view = PlanningView {
+            cluster: self.cluster.tables(),
+            allocator: &*self.allocator,
+            shares: &Shares::default(),
+            offers: &self.offers,
+            is_recovering: false,
+            has_connected_agents: true,
+        };
+        assert!(self.demand.begin_plan(view));
+        assert!(self.demand.plan_once(view).victims.is_empty());
+        self.demand.demand_view(view).waiting
+    }
+}
+
+#[test]
+fn a_statement_for_a_foreign_role_is_rejected() {
+    let mut fixture = DemandFixture::new();
+    assert!(fixture.state("other", &cpus(1)).is_err());
+    assert!(fixture.plan().is_empty());
+}
+
+#[test]
+fn a_task_larger_than_every_agent_is_reported_as_too_large() {
+    let mut fixture = DemandFixture::new();
+    fixture.state("*", &cpus(8)).unwrap();
+    assert_eq!(fixture.plan()[0].state.as_deref(), Some("too-large"));
+}
+
+#[test]
+fn room_is_reserved_for_a_task_that_fits_once_another_ends() {
+    let mut fixture = DemandFixture::new();
+    fixture.cluster.run(&mesos::TaskInfo {
+        task_id: mesos::TaskId {
+            value: "t1".to_owned(),
+        },
+        ..Default::default()
+    });
+    fixture.state("*", &cpus(4)).unwrap();
+    assert_eq!(fixture.plan()[0].state.as_deref(), Some("reserved"));
+}
+
+#[test]
+fn a_launch_counts_against_its_entry_at_once() {
+    let mut fixture = DemandFixture::new();
+    fixture.state("*", &cpus(1)).unwrap();
+    let ClusterFixture {
+        now,
+        framework,
+        agent,
+        ..
+    } = &fixture.cluster;
+    fixture.demand.count_launch(
+        *now,
+        &fixture.offers,
+        framework,
+        &Role::star(),
+        agent,
+        Some("job"),
+    );
+    assert!(fixture.plan().is_empty());
+}

@@ -1,0 +1,191 @@
+//! Calls the demand component, and makes the offers, kills and agent changes that it decides on.
+
+use std::time::Duration;
+
+use allotment_allocator::{Grant, Pending};
+use allotment_proto::allot;
+use allotment_types::{AgentId, FrameworkId, Role};
+
+use crate::core::demand::{self, PlanningView, Victim};
+use crate::core::offers::Outgoing;
+use crate::core::out::About;
+use crate::core::registry::Record;
+use crate::core::tables::ClusterTables;
+use crate::core::tasks::task::PendingKill;
+use crate::core::{Command, Core, Refusal};
+
+/// Builds a [`PlanningView`]. Unlike a method, a macro leaves `demand` free to be borrowed mutably.
+macro_rules! planning_view {
+    ($core:ident) => {
+        PlanningView {
+            cluster: ClusterTables::new($core.out.now, &$core.agents, &$core.frameworks),
+            allocator: &*$core.allocator,
+            shares: &$core.shares,
+            offers: &$core.offers,
+            is_recovering: $core.recovery.is_some(),
+            has_connected_agents: !$core.agent_conns.is_empty(),
+        }
+    };
+}
+
+impl Core {
+    pub(in crate::core) fn planning_view(&self) -> PlanningView<'_> {
+        planning_view!(self)
+    }
+
+    /// A REQUEST with a statement. An invalid one changes nothing.
+    pub(in crate::core) fn on_statement(
+        &mut self,
+        id: &FrameworkId,
+        statement: allot::DemandStatement,
+    ) -> Result<(), String> {
+        let statement =
+            self.demand
+                .read_statement(self.tables(), &*self.allocator, id, statement)?;
+        if let Some(framework) = self.frameworks.get_mut(id) {
+            framework
+                .backlog
+                .state(self.out.now, statement.role(), statement.sizes());
+        }
+        let cluster = ClusterTables::new(self.out.now, &self.agents, &self.frameworks);
+        self.demand
+            .on_statement(cluster, &mut *self.allocator, id, statement);
+        self.offers.want_round();
+        Ok(())
+    }
+
+    pub(in crate::core) fn state_bundles(
+        &mut self,
+        id: &FrameworkId,
+        role: &Role,
+        tasks: &[Pending],
+        is_demand: bool,
+    ) {
+        let cluster = ClusterTables::new(self.out.now, &self.agents, &self.frameworks);
+        self.demand
+            .state_bundles(cluster, id, role, tasks, is_demand);
+        self.offers.want_round();
+    }
+
+    pub(in crate::core) fn forget_demand(&mut self, id: &FrameworkId) {
+        if self.demand.forget_demand(&mut *self.allocator, id) {
+            self.offers.want_round();
+        }
+    }
+
+    /// Plans ahead of an allocation round.
+    pub(in crate::core) fn plan_round(&mut self, outgoing: &mut Outgoing) {
+        if self.demand.begin_plan(planning_view!(self)) {
+            if self.plan_once() {
+                self.plan_once();
+            }
+            self.offer_ready_holds(outgoing);
+        }
+        self.demand.restrict(&mut *self.allocator);
+    }
+
+    /// Returns whether the plan should be repeated.
+    fn plan_once(&mut self) -> bool {
+        let decisions = self.demand.plan_once(planning_view!(self));
+        for victim in &decisions.victims {
+            self.kill_victim(victim);
+        }
+        decisions.repeat
+    }
+
+    fn kill_victim(&mut self, victim: &Victim) {
+        let Victim {
+            agent,
+            framework,
+            task,
+            for_role,
+            for_size,
+        } = victim;
+        // The plan counts on what is on offer there.
+        let is_there = |offered: &AgentId, _: &Grant| offered == agent;
+        for number in
+            self.demand
+                .ordinary_offers(self.out.now, &self.offers, is_there, Duration::ZERO)
+        {
+            self.rescind_offer(number);
+        }
+        let why =
+            format!("preempted for role {for_role}, which needs {for_size} within its guarantee");
+        let about = About {
+            agent: Some(agent),
+            framework: Some(framework),
+            task: Some(task),
+        };
+        self.out
+            .publish("task-preempted", about, format!("task {task} is {why}"));
+        self.kill_task(
+            framework,
+            task,
+            PendingKill {
+                why: Some(why.into()),
+                ..PendingKill::default()
+            },
+        );
+    }
+
+    /// Offers the room of ready holds, with one offer for each entry and agent.
+    fn offer_ready_holds(&mut self, outgoing: &mut Outgoing) {
+        let now = self.out.now;
+        let cluster = ClusterTables::new(now, &self.agents, &self.frameworks);
+        let (earmarked, obstructed) =
+            self.demand
+                .grant_ready_holds(cluster, &self.shares, &mut *self.allocator);
+        for (allocation, earmark) in earmarked {
+            if let Some(number) = self.make_offer(allocation, outgoing) {
+                self.demand
+                    .on_offered(&self.offers, earmark, number, outgoing);
+            }
+        }
+        for number in self.demand.end_offering(now, &self.offers, &obstructed) {
+            self.rescind_offer(number);
+        }
+    }
+
+    pub(in crate::core) fn first_plan_update(&self) -> Option<Box<allot::PlanUpdate>> {
+        demand::first_plan_update(&*self.allocator, &self.shares, || self.store.teams())
+    }
+
+    pub(in crate::core) fn report_plan(&mut self, outgoing: &mut Outgoing) {
+        let teams = || self.store.teams();
+        if self
+            .demand
+            .report_plan(planning_view!(self), teams, outgoing)
+        {
+            self.offers.want_round();
+        }
+    }
+
+    pub(in crate::core) fn sync_pools(
+        &mut self,
+        mut request: allot::SyncPoolsRequest,
+    ) -> Result<allot::SyncPoolsResponse, Refusal> {
+        if self.demand.sync_pools(self.out.now, &mut request)? {
+            self.offers.want_round();
+        }
+        for id in demand::agents_to_deactivate(self.tables(), &request) {
+            self.on_command(Command::Deactivate(id))?;
+        }
+        for id in demand::agents_to_remove(self.tables(), &request) {
+            let agent = id.to_string();
+            self.operator_remove_agent(&allot::RemoveAgentRequest { agent })?;
+        }
+        Ok(self.demand.pools_response(self.planning_view()))
+    }
+
+    pub(in crate::core) fn operator_set_preemption(
+        &mut self,
+        request: allot::SetPreemptionRequest,
+    ) -> Result<allot::DemandView, Refusal> {
+        let (record, message) = self.demand.operator_set_preemption(request)?;
+        self.out.persist(Record::Preemption(record));
+        self.out
+            .publish("preemption-changed", About::default(), message);
+        self.offers.want_round();
+        Ok(self.demand.demand_view(self.planning_view()))
+    }
+}
