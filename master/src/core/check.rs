@@ -7,7 +7,7 @@ use allotment_types::{AgentId, FrameworkId, Name, Resources, Role};
 use super::Core;
 use super::agents::agent::Agent;
 use super::agents::executors::Executor;
-use super::views::tally::Tally;
+use super::tally::Tally;
 
 impl Core {
     /// Whether the books are right: on every agent, offered + allocated + free is exactly what

@@ -142,7 +142,7 @@ impl Core {
             // agents/executors.rs
             Type::Message => self.on_message_call(id, *call.message.ok_or_else(missing)?)?,
             Type::Shutdown => self.on_shutdown_call(id, &*call.shutdown.ok_or_else(missing)?)?,
-            // offers/inverse.rs
+            // routing/offers.rs
             Type::AcceptInverseOffers => {
                 let accept = call.accept_inverse_offers.ok_or_else(missing)?;
                 let (offers, filters) = (&accept.inverse_offer_ids, accept.filters.as_ref());

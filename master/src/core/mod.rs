@@ -8,6 +8,8 @@
 //! - [`state`]: the whole state in pages, and its changes, for Mesos' operator API.
 //! - [`registry`]: what is durable. `store`: the key-value store in it.
 //! - [`accounting`]: allocated and used resource hours.
+//! - `routing`: calls the components (`offers`, `demand`, `network`, `store`, `accounting`), which
+//!   cannot see [`Core`], and carries out their decisions. `tables`: their read-only input.
 //! - `attempts`: which of several subscriptions or registrations is the newest.
 //! - `check`: the invariants.
 //!
@@ -30,6 +32,7 @@ mod routing;
 pub mod state;
 mod store;
 mod tables;
+mod tally;
 mod tasks;
 mod text;
 mod timers;
@@ -54,7 +57,7 @@ use frameworks::framework::{Checked, Framework, FrameworkState};
 pub use io::{ConnId, Effect, Input, Refusal, Reply, Request, RequestId};
 use network::Network;
 pub use network::NetworkConfig;
-use offers::inverse::InverseOffers;
+
 use offers::{OfferTiming, Offers};
 pub use operator::command::Command;
 use operator::machines::Machines;
@@ -65,12 +68,12 @@ use out::{About, Out};
 use registry::{Record, Registry};
 use store::Store;
 use tables::ClusterTables;
+use tally::Tally;
 use tasks::task;
 use timers::{Timer, Timers};
 pub(crate) use views::activity::ActivityCounts;
 pub use views::metrics::{Counters, Metrics, NetworkMetrics};
 pub use views::rows;
-use views::tally::Tally;
 
 /// How long a new connection may take to say who it is.
 const FIRST_WORD: Duration = Duration::from_secs(15);
@@ -135,7 +138,6 @@ pub struct Core {
     gone: Gone,
     detector: Detector,
     offers: Offers,
-    inverse: InverseOffers,
     feedback: Feedback,
     machines: Machines,
     network: Network,
@@ -196,7 +198,6 @@ impl Core {
             agent_conns: BTreeMap::new(),
             gone: Gone::default(),
             detector: Detector::default(),
-            inverse: InverseOffers::default(),
             feedback: Feedback::default(),
             machines: Machines::new(registry.machines.clone().unwrap_or_default()),
             n_observers: 0,

@@ -12,8 +12,8 @@ use allotment_types::{AgentId, Timestamp};
 use super::super::Core;
 use super::super::io::ConnId;
 use super::super::out::{About, event_of};
+use super::super::text::span;
 use super::super::timers::Timer;
-use super::super::views::why::span;
 use super::agent::{Agent, AgentState};
 use super::answers::LATE;
 

@@ -16,7 +16,7 @@ use super::super::Core;
 use super::super::frameworks::accept::Pool;
 use super::super::frameworks::framework::Framework;
 use super::super::out::{About, event_of};
-use super::super::views::why::holders;
+use super::super::text::holders;
 use super::agent::Agent;
 
 /// The largest message between a framework and its executor, in bytes.

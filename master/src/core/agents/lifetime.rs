@@ -9,7 +9,7 @@ use allotment_proto::policy::{RunTime, TaskPolicy};
 use allotment_types::AgentId;
 
 use super::super::Core;
-use super::super::views::why::span;
+use super::super::text::span;
 
 /// How long before the end frameworks are asked to leave.
 const NOTICE: Duration = Duration::from_secs(600);

@@ -13,8 +13,8 @@ use super::super::registry::Record;
 use super::super::state::Change;
 use super::super::tasks::reconcile::time_info;
 use super::super::tasks::task::master_status;
+use super::super::text::span;
 use super::super::timers::Timer;
-use super::super::views::why::span;
 use super::super::{Core, FIRST_WORD};
 use super::agent::AgentState;
 

@@ -9,7 +9,7 @@ use allotment_types::{ExecutorId, FrameworkId, Resources, Role};
 use super::plan::{Host, Ledger, Occupant, Shares, Snapshot};
 use super::{Demand, Entry, PlanningView, quota_charge};
 use crate::core::agents::agent::Agent;
-use crate::core::views::tally::Tally;
+use crate::core::tally::Tally;
 
 /// The policy of a task without labels.
 static UNLABELLED: TaskPolicy = TaskPolicy {

@@ -7,12 +7,9 @@
 
 use std::time::Duration;
 
-use allotment_types::{AgentId, Fixed, FrameworkId, Resources, Timestamp};
+use allotment_types::{AgentId, Fixed, Resources, Timestamp};
 
-use super::super::Core;
-use super::super::out::About;
-use super::super::timers::Timer;
-use super::super::views::why::brief;
+use crate::core::text::brief;
 
 /// Between two events of one framework and fate: often enough to follow by eye, and fifty events a
 /// second at most.
@@ -92,6 +89,36 @@ impl OfferNews {
         });
         Some(one.quiet_until.max(now))
     }
+
+    /// Removes the sums whose quiet period is over, and describes them for the framework `name`.
+    pub(in super::super) fn take_due(&mut self, now: Timestamp, name: &str) -> Vec<OfferSummary> {
+        let mut due = Vec::new();
+        for one in &mut self.fates {
+            // The others have timers of their own.
+            if one.quiet_until > now {
+                continue;
+            }
+            let Some(sum) = one.sum.take() else {
+                continue;
+            };
+            one.quiet_until = now + QUIET;
+            due.push(OfferSummary {
+                kind: one.kind,
+                message: sum.sentence(name),
+                agent: sum.agent.map(|(id, _)| id),
+            });
+        }
+        due
+    }
+}
+
+/// A cluster event that sums up offers of one framework.
+#[derive(Debug)]
+pub(in super::super) struct OfferSummary {
+    pub(in super::super) kind: &'static str,
+    /// Set if all the offers were for one agent.
+    pub(in super::super) agent: Option<AgentId>,
+    pub(in super::super) message: String,
 }
 
 /// What the offers of a sum held.
@@ -196,53 +223,6 @@ impl Sum {
                  resources are rescinded and withheld from it for {} s",
                 refuse_for.as_secs_f64()
             ),
-        }
-    }
-}
-
-impl Core {
-    /// Notes what happened to `n_offers` offers of one agent; people hear of it soon.
-    pub(in super::super) fn note_offers(
-        &mut self,
-        framework: &FrameworkId,
-        agent: &AgentId,
-        fate: Fate,
-        n_offers: usize,
-        resources: &Resources,
-    ) {
-        let Some(known) = self.frameworks.get_mut(framework) else {
-            return;
-        };
-        let news = &mut known.offer_news;
-        if let Some(due) = news.add(self.out.now, fate, n_offers, resources, agent, || {
-            let known = self.agents.get(agent);
-            known.map_or_else(|| agent.to_string(), |known| known.hostname.to_string())
-        }) {
-            self.timers.set(due, Timer::OfferNews(framework.clone()));
-        }
-    }
-
-    pub(in super::super) fn on_offer_news_due(&mut self, id: &FrameworkId) {
-        let now = self.out.now;
-        let Some(framework) = self.frameworks.get_mut(id) else {
-            return;
-        };
-        for one in &mut framework.offer_news.fates {
-            // The others have timers of their own.
-            if one.quiet_until > now {
-                continue;
-            }
-            let Some(sum) = one.sum.take() else {
-                continue;
-            };
-            one.quiet_until = now + QUIET;
-            let about = About {
-                agent: sum.agent.as_ref().map(|(id, _)| id),
-                framework: Some(id),
-                task: None,
-            };
-            let sentence = sum.sentence(&framework.info.name);
-            self.out.publish_offers(one.kind, about, sentence);
         }
     }
 }

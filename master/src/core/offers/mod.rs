@@ -3,28 +3,31 @@
 //! - `operations`: resources change.
 //! - `silence`: nobody answers. `inverse`: offers to leave an agent.
 //! - `events`: what people hear of offers.
+//!
+//! [`Offers`] owns the outstanding offers and the schedule of allocation rounds. It reads agents and
+//! frameworks and returns events; `routing/offers.rs` sends them and calls the allocator.
 
 pub(super) mod events;
 pub(super) mod inverse;
 pub(super) mod operations;
 pub(super) mod silence;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use allotment_allocator::{Allocation, Grant, Recovery};
+use allotment_allocator::{Allocation, Grant, Round};
 use allotment_proto::{allot, features, mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, Timestamp};
 use prost::Message;
 
-use super::Core;
 use super::agents::agent::Agent;
 use super::frameworks::framework::Framework;
-use super::operator::maintenance::unavailability_to_wire;
+
 use super::out::event_of;
-use super::timers::Timer;
-use events::Fate;
+use inverse::{InverseOffers, unavailability_to_wire};
 
 /// One OFFERS event carries about this many bytes of offers at most; clients refuse records
 /// above 4 MiB.
@@ -73,6 +76,7 @@ pub(super) struct Offers {
     first_fresh: u64,
     /// Every offer stands equally long, so the first one expires first.
     outstanding: BTreeMap<u64, Offer>,
+    inverse: InverseOffers,
     timeout: Duration,
     coalesce: Duration,
     interval: Duration,
@@ -92,6 +96,7 @@ impl Offers {
             next: 0,
             first_fresh: 0,
             outstanding: BTreeMap::new(),
+            inverse: InverseOffers::default(),
             timeout: timing.timeout,
             coalesce: timing.coalesce,
             interval: timing.interval,
@@ -194,203 +199,116 @@ impl Offers {
     pub(super) fn want_round(&mut self) {
         self.wanted = true;
     }
-}
 
-impl Core {
-    /// Rounds run only while there are agents and frameworks.
-    pub(super) fn can_offer(&self) -> bool {
-        let has_supply = !self.agent_conns.is_empty() || self.demand.has_had_pools();
-        has_supply && !self.framework_conns.is_empty()
-    }
-
-    /// When the next allocation round is due.
-    pub(super) fn next_round(&self) -> Option<Timestamp> {
-        if !self.can_offer() {
-            return None;
-        }
-        let Some(last) = self.offers.last_round else {
-            return Some(self.out.now);
+    /// The time of the next round. `wake` gives the earliest deadline of the allocator and the planner.
+    pub(super) fn next_round(
+        &self,
+        now: Timestamp,
+        wake: impl FnOnce() -> Option<Timestamp>,
+    ) -> Timestamp {
+        let Some(last) = self.last_round else {
+            return now;
         };
-        if self.offers.unfinished {
-            return Some(last);
+        if self.unfinished {
+            return last;
         }
-        let soonest = last + self.offers.coalesce;
-        if self.offers.wanted {
-            return Some(soonest);
+        let soonest = last + self.coalesce;
+        if self.wanted {
+            return soonest;
         }
-        let regular = last + self.offers.interval;
-        let filter = self
-            .allocator
-            .next_deadline()
-            .into_iter()
-            .chain(self.demand.wake())
-            .min()
-            .map(|at| at.max(soonest));
-        Some(filter.map_or(regular, |at| at.min(regular)))
+        let regular = last + self.interval;
+        wake().map_or(regular, |at| at.max(soonest).min(regular))
     }
 
-    /// Runs a round and sends what it decided, one OFFERS event per framework.
-    pub(super) fn allocate(&mut self) {
-        let now = self.out.now;
-        let due = self.next_round().filter(|_| !self.offers.wanted);
-        let since = self.offers.wanted_since.take().or(due);
-        self.out.activity.round_wait = now.since(since.unwrap_or(now));
-        self.out.activity.rounds += 1;
-        self.offers.wanted = false;
-        self.offers.last_round = Some(now);
-        self.out.counters.allocation_runs += 1;
-        let mut outgoing = Outgoing::new();
-        self.plan_round(&mut outgoing);
-        let round = self.allocator.allocate(now);
-        self.offers.unfinished = round.unfinished;
-        self.out.counters.allocation_looks += round.looks;
-        self.out.counters.allocation_runs_unfinished += u64::from(round.unfinished);
-        for allocation in round.allocations {
-            self.make_offer(allocation, &mut outgoing);
-        }
-        self.report_plan(&mut outgoing);
-        for (id, news) in outgoing {
-            self.send_offers(&id, news);
-        }
-        self.send_inverse_offers(round.inverse);
+    /// Starts the round that was scheduled for `due`. Returns how long ago it was requested or due.
+    pub(super) fn begin_round(&mut self, now: Timestamp, due: Option<Timestamp>) -> Duration {
+        let due = due.filter(|_| !self.wanted);
+        let since = self.wanted_since.take().or(due);
+        self.wanted = false;
+        self.last_round = Some(now);
+        now.since(since.unwrap_or(now))
     }
 
-    /// Records an allocation as an offer, and returns its number.
-    pub(super) fn make_offer(
+    pub(super) fn end_round(&mut self, round: &Round) {
+        self.unfinished = round.unfinished;
+    }
+
+    /// Turns an allocation into an outstanding offer, and adds its wire form to `outgoing`.
+    pub(super) fn make(
         &mut self,
+        now: Timestamp,
         allocation: Allocation,
+        agent: &Agent,
+        framework: &Framework,
         outgoing: &mut Outgoing,
-    ) -> Option<u64> {
-        let now = self.out.now;
-        let framework = self.frameworks.get_mut(&allocation.framework)?;
-        let agent = self.agents.get_mut(&allocation.agent)?;
-        let number = self.offers.next_number();
-        let wire = offer_to_wire(self.offers.id(number), &allocation, agent, framework);
+    ) -> (u64, &Offer) {
+        let number = self.next_number();
+        let wire = offer_to_wire(self.id(number), &allocation, agent, framework);
         let Allocation {
-            framework: id,
+            framework,
             role,
-            agent: agent_id,
+            agent,
             resources,
         } = allocation;
-        agent.offered.add(&resources);
-        agent.offers.insert(number);
-        framework.offers.insert(number);
-        let held = framework.held.entry(role.clone()).or_default();
-        held.offered.add(&resources);
-        let hostname = || agent.hostname.to_string();
-        let news = &mut framework.offer_news;
-        if let Some(due) = news.add(now, Fate::Sent, 1, &resources, &agent_id, hostname) {
-            self.timers.set(due, Timer::OfferNews(id.clone()));
-        }
+        outgoing
+            .entry(framework.clone())
+            .or_default()
+            .offers
+            .push(wire);
         let offer = Offer {
             grant: Grant {
-                framework: id.clone(),
+                framework,
                 role,
                 resources,
             },
-            agent: agent_id,
-            expires_at: now + self.offers.timeout,
+            agent,
+            expires_at: now + self.timeout,
         };
-        self.offers.outstanding.insert(number, offer);
-        outgoing.entry(id).or_default().offers.push(wire);
-        Some(number)
+        (number, self.outstanding.entry(number).or_insert(offer))
     }
 
-    fn send_offers(&mut self, framework: &FrameworkId, RoundNews { offers, mut plan }: RoundNews) {
-        let Some(conn) = self.frameworks.get(framework).and_then(|f| f.conn()) else {
-            return;
-        };
-        let mut batch = Vec::new();
+    /// Removes an outstanding offer.
+    pub(super) fn take(&mut self, number: u64) -> Option<Offer> {
+        self.outstanding.remove(&number)
+    }
+
+    pub(super) fn rescind_event(&self, number: u64) -> scheduler::Event {
+        let mut event = event_of(scheduler::event::Type::Rescind);
+        event.rescind = Some(scheduler::event::Rescind {
+            offer_id: self.wire_id(number),
+        });
+        event
+    }
+
+    fn wire_id(&self, number: u64) -> mesos::OfferId {
+        mesos::OfferId {
+            value: self.id(number),
+        }
+    }
+}
+
+impl RoundNews {
+    pub(super) fn n_offers(&self) -> u64 {
+        self.offers.len() as u64
+    }
+
+    /// Splits the offers into OFFERS events of about [`EVENT_BYTES_MAX`] at most. The first event
+    /// carries the plan update.
+    pub(super) fn into_events(self) -> Vec<scheduler::Event> {
+        let Self { offers, mut plan } = self;
+        let (mut events, mut batch) = (Vec::new(), Vec::new());
         let mut bytes = plan.as_ref().map_or(0, |plan| plan.encoded_len());
         for offer in offers {
             let len = offer.encoded_len();
             if bytes + len > EVENT_BYTES_MAX && bytes > 0 {
-                self.out
-                    .send_framework(conn, offers_event(std::mem::take(&mut batch), plan.take()));
+                events.push(offers_event(std::mem::take(&mut batch), plan.take()));
                 bytes = 0;
             }
             bytes += len;
             batch.push(offer);
-            self.out.counters.offers_sent += 1;
         }
-        self.out.send_framework(conn, offers_event(batch, plan));
-    }
-
-    /// Takes an offer off the books; its resources are now nobody's and must be recovered or
-    /// used by the caller.
-    pub(super) fn take_offer(&mut self, number: u64) -> Option<Offer> {
-        let offer = self.offers.outstanding.remove(&number)?;
-        if let Some(agent) = self.agents.get_mut(&offer.agent) {
-            agent.offers.remove(&number);
-            agent.offered.subtract(&offer.grant.resources);
-        }
-        if let Some(framework) = self.frameworks.get_mut(&offer.grant.framework) {
-            framework.offers.remove(&number);
-            if let Some(held) = framework.held.get_mut(&offer.grant.role) {
-                held.offered.subtract(&offer.grant.resources);
-            }
-        }
-        Some(offer)
-    }
-
-    /// Makes resources free again.
-    pub(super) fn recover(&mut self, agent: &AgentId, grant: &Grant, recovery: Recovery) {
-        if grant.resources.is_empty() {
-            return;
-        }
-        self.allocator.recover(self.out.now, agent, grant, recovery);
-        self.offers.want_round();
-    }
-
-    /// Takes an offer back without telling its framework.
-    pub(super) fn withdraw_offer(&mut self, number: u64) {
-        if let Some(offer) = self.take_offer(number) {
-            self.recover(&offer.agent, &offer.grant, Recovery::Rescinded);
-        }
-    }
-
-    /// Takes an offer back and tells its framework.
-    pub(super) fn rescind_offer(&mut self, number: u64) {
-        self.demand.keep_room(number);
-        let Some(offer) = self.take_offer(number) else {
-            return;
-        };
-        self.recover(&offer.agent, &offer.grant, Recovery::Rescinded);
-        let Grant {
-            framework,
-            resources,
-            ..
-        } = &offer.grant;
-        self.note_offers(framework, &offer.agent, Fate::Rescinded, 1, resources);
-        self.tell_rescinded(framework, number);
-    }
-
-    /// Tells a framework that an offer is gone.
-    pub(super) fn tell_rescinded(&mut self, framework: &FrameworkId, number: u64) {
-        let framework = self.frameworks.get(framework);
-        if let Some(conn) = framework.and_then(|f| f.conn()) {
-            let mut event = event_of(scheduler::event::Type::Rescind);
-            event.rescind = Some(scheduler::event::Rescind {
-                offer_id: mesos::OfferId {
-                    value: self.offers.id(number),
-                },
-            });
-            self.out.send_framework(conn, event);
-        }
-    }
-
-    pub(super) fn rescind_offers_of_agent(&mut self, agent: &AgentId) {
-        let numbers = self.agents.get(agent).map(|a| a.offers.clone());
-        for number in numbers.unwrap_or_default() {
-            self.rescind_offer(number);
-        }
-    }
-
-    pub(super) fn withdraw_offers_of_framework(&mut self, framework: &FrameworkId) {
-        let numbers = self.frameworks.get(framework).map(|f| f.offers.clone());
-        for number in numbers.unwrap_or_default() {
-            self.withdraw_offer(number);
-        }
+        events.push(offers_event(batch, plan));
+        events
     }
 }
 

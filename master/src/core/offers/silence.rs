@@ -8,13 +8,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_allocator::Recovery;
-use allotment_types::{AgentId, FrameworkId, Timestamp};
+use allotment_types::{AgentId, Timestamp};
 
-use super::super::Core;
-use super::super::frameworks::framework::Framework;
-use super::super::views::why::{NAMED, span};
-use super::events::Fate;
+use crate::core::tables::ClusterTables;
+use crate::core::text::{NAMED, span};
 
 /// The longest pause: whoever mends a framework without a restart should not wait for a day.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
@@ -38,7 +35,12 @@ impl Silences {
     }
 
     /// An offer that stood for `timeout` was not answered; how long the framework has to wait.
-    fn note(&mut self, now: Timestamp, agent: &AgentId, timeout: Duration) -> Duration {
+    pub(in super::super) fn note(
+        &mut self,
+        now: Timestamp,
+        agent: &AgentId,
+        timeout: Duration,
+    ) -> Duration {
         self.0
             .retain(|_, silence| silence.n > 0 || silence.until > now);
         let silence = self
@@ -63,43 +65,10 @@ impl Silences {
         }
     }
 
-    /// The framework answered an offer.
-    pub(in super::super) fn end(&mut self) {
-        for silence in self.0.values_mut() {
-            silence.n = 0;
-        }
-    }
-}
-
-impl Core {
-    pub(in super::super) fn expire_offers(&mut self) {
-        let now = self.out.now;
-        while let Some(number) = self.offers.first_expired(now) {
-            self.out.counters.offers_expired += 1;
-            let Some(offer) = self.take_offer(number) else {
-                return;
-            };
-            let id = &offer.grant.framework;
-            let Some(framework) = self.frameworks.get_mut(id) else {
-                continue;
-            };
-            let timeout = self.config.offer_timeout;
-            let refuse_for = framework.silences.note(now, &offer.agent, timeout);
-            let declined = Recovery::Declined {
-                refuse_for,
-                used_some: false,
-            };
-            self.recover(&offer.agent, &offer.grant, declined);
-            let fate = Fate::Expired { refuse_for };
-            self.note_offers(id, &offer.agent, fate, 1, &offer.grant.resources);
-            self.tell_rescinded(id, number);
-        }
-    }
-
     /// What a framework waits for because it did not answer.
-    pub(in super::super) fn why_withheld(&self, framework: &Framework) -> Option<String> {
-        let now = self.out.now;
-        let silences = framework.silences.0.iter();
+    pub(in super::super) fn why_withheld(&self, cluster: ClusterTables<'_>) -> Option<String> {
+        let now = cluster.now;
+        let silences = self.0.iter();
         let silent = silences.filter(|(_, silence)| silence.until > now);
         let (agents, untils): (Vec<&AgentId>, Vec<Timestamp>) = silent
             .map(|(agent, silence)| (agent, silence.until))
@@ -108,7 +77,7 @@ impl Core {
         let mut names: Vec<String> = agents
             .iter()
             .take(NAMED)
-            .map(|a| self.hostname(a))
+            .map(|a| cluster.hostname(a))
             .collect();
         if agents.len() > NAMED {
             names.push("…".to_owned());
@@ -122,10 +91,10 @@ impl Core {
         ))
     }
 
-    pub(in super::super) fn framework_answers(&mut self, id: &FrameworkId) {
-        if let Some(framework) = self.frameworks.get_mut(id) {
-            framework.silences.end();
-            framework.used_last_offer = false;
+    /// The framework answered an offer.
+    pub(in super::super) fn end(&mut self) {
+        for silence in self.0.values_mut() {
+            silence.n = 0;
         }
     }
 }

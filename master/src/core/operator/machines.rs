@@ -17,9 +17,10 @@ use prost::Message as _;
 use super::super::Core;
 use super::super::agents::agent::Agent;
 use super::super::io::{Refusal, Reply};
+use super::super::offers::inverse::unavailability_to_wire;
 use super::super::registry::{MachinesRecord, Record};
 use super::super::text::truncated;
-use super::maintenance::{Activity, DURATION_MAX, DrainOptions, unavailability_to_wire};
+use super::maintenance::{Activity, DURATION_MAX, DrainOptions};
 
 /// The largest schedule, which is one record of the registry: about 20,000 machines.
 const SCHEDULE_LEN_MAX: usize = 1024 * 1024;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use allotment_allocator::Unavailability;
 use allotment_proto::allot::set_agent_request::Activity as Asked;
-use allotment_proto::{allot, mesos};
+use allotment_proto::allot;
 use allotment_types::{AgentId, Timestamp};
 
 use super::super::Core;
@@ -12,9 +12,8 @@ use super::super::agents::agent::Agent;
 use super::super::io::Refusal;
 use super::super::out::About;
 use super::super::registry::{MaintenanceRecord, Record};
-use super::super::text::truncated;
+use super::super::text::{span, truncated};
 use super::super::timers::Timer;
-use super::super::views::why::span;
 
 /// The longest grace and unavailability that are accepted: what is meant to be for good has no
 /// duration.
@@ -162,18 +161,6 @@ impl Agent {
     pub(in super::super) fn is_offerable(&self) -> bool {
         let is_usable = self.session().is_some() && !self.silent && self.disk_full().is_none();
         is_usable && self.maintenance.activity == Activity::Active
-    }
-}
-
-/// Writes a planned absence.
-pub(in super::super) fn unavailability_to_wire(
-    unavailability: Unavailability,
-) -> mesos::Unavailability {
-    mesos::Unavailability {
-        start: allotment_proto::convert::time_to_wire(unavailability.start),
-        duration: unavailability
-            .duration
-            .map(allotment_proto::convert::duration_to_wire),
     }
 }
 

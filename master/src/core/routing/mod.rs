@@ -5,4 +5,5 @@
 mod accounting;
 mod demand;
 mod network;
+mod offers;
 mod store;

@@ -93,7 +93,7 @@ impl Core {
                 return Cursor::Offers(Some(number));
             }
         }
-        page.inverse_offers = self.outstanding_inverse_offers();
+        page.inverse_offers = self.offers.outstanding_inverse_offers(self.tables());
         Cursor::Agents(None)
     }
 

@@ -8,7 +8,6 @@ pub(super) mod metrics;
 pub mod rows;
 mod sharing;
 pub(super) mod survey;
-pub(super) mod tally;
 pub(super) mod why;
 
 use std::collections::BTreeMap;
@@ -21,11 +20,12 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 use super::agents::agent::{Agent, AgentState, print_attribute};
 use super::frameworks::framework::{Framework, FrameworkState};
 use super::io::Refusal;
+use super::offers::inverse::answer_views;
 use super::operator::maintenance::Activity;
+use super::tally::Tally;
 use super::tasks::task::{EndedTask, Task};
 use super::{Completed, Core};
 use metrics::Metrics;
-use tally::Tally;
 
 /// The most rows of one reply, so that it stays within a message.
 const ROWS_MAX: usize = 30_000;
@@ -114,7 +114,7 @@ impl Core {
             activity: Some(agent.activity(n_live).to_owned()),
             unavailable_from: away.map(|a| a.start.as_secs_f64()),
             unavailable_seconds: away.and_then(|a| a.duration).map(|d| d.as_secs_f64()),
-            answers: self.answer_views(agent),
+            answers: answer_views(self.tables(), agent),
             domain: agent.domain().map(|domain| domain.to_string()),
             executors: self.executor_views(agent),
             certificate: agent.info.certificate.clone(),

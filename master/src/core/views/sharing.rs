@@ -6,9 +6,10 @@ use allotment_allocator::{Accumulation, ClientReport, Kept, OfferEligibility, Sh
 use allotment_types::{AgentId, FrameworkId, Role};
 
 use super::super::Core;
+use super::super::offers::inverse::answer_views;
 use super::super::operator::maintenance::{Activity, lasts};
 use super::super::operator::shares::printed;
-use super::why::{NAMED, brief, span};
+use super::super::text::{NAMED, brief, span};
 
 impl Core {
     /// What holds a role back, or is promised to it.
@@ -218,7 +219,7 @@ impl Core {
                     format!("it is in a maintenance window that lasts {lasts}")
                 });
             }
-            for answer in self.answer_views(agent) {
+            for answer in answer_views(self.tables(), agent) {
                 let said = match answer.answer.as_str() {
                     "accepted" => "agreed to vacate it",
                     "declined" => "declined to vacate it",

@@ -4,17 +4,14 @@ use std::collections::BTreeMap;
 
 use allotment_allocator::Unoffered;
 use allotment_proto::allot;
-use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
+use allotment_types::{AgentId, FrameworkId, Resources, Role};
 
 use super::super::Core;
 use super::super::agents::agent::{Agent, AgentState};
 use super::super::frameworks::framework::{Framework, FrameworkState};
 use super::super::io::Refusal;
-use super::super::text::truncated;
+use super::super::text::{NAMED, brief, holders, span, truncated};
 use super::{agent_state, ended_view, scalars_of};
-
-/// How many agents or tasks a sentence names before it only counts.
-pub(in super::super) const NAMED: usize = 3;
 
 /// What there can be several of with one name.
 const KINDS: [&str; 4] = ["framework", "agent", "task", "role"];
@@ -125,7 +122,7 @@ impl Core {
                 self.oldest_offer(framework)
             ));
         }
-        lines.extend(self.why_withheld(framework));
+        lines.extend(framework.silences.why_withheld(self.tables()));
         lines.extend(
             self.demand
                 .why_waiting(self.planning_view(), |id, _| *id == framework.id),
@@ -442,71 +439,4 @@ fn largest_free(group: &[Unoffered]) -> Resources {
         .max_by_key(|free| (free.cpus(), free.mem()))
         .cloned()
         .unwrap_or_default()
-}
-
-/// Resources in a sentence: of long lists, such as ports that a thousand tasks have left, no more
-/// than the first few.
-pub(in super::super) fn brief(resources: &Resources) -> String {
-    const FEW: usize = 3;
-    let text = resources.to_string();
-    let mut parts = text.split_inclusive(['[', ']']);
-    let mut brief = String::with_capacity(text.len().min(200));
-    while let Some(part) = parts.next() {
-        brief.push_str(part);
-        if !part.ends_with('[') {
-            continue;
-        }
-        let Some(list) = parts.next() else {
-            break;
-        };
-        let n = list.split(", ").count();
-        if n <= FEW + 1 {
-            brief.push_str(list);
-        } else {
-            let first: Vec<&str> = list.split(", ").take(FEW).collect();
-            brief.push_str(&format!("{}, and {} more]", first.join(", "), n - FEW));
-        }
-    }
-    brief
-}
-
-/// `1 task holds`, `2 tasks hold`.
-pub(in super::super) fn holders(n: usize, what: &str) -> String {
-    match n {
-        1 => format!("1 {what} holds"),
-        n => format!("{n} {what}s hold"),
-    }
-}
-
-/// `3 s`, `5 min`: whole seconds, milliseconds below one.
-pub(in super::super) fn span(from: Timestamp, to: Timestamp) -> String {
-    let duration = to.since(from);
-    let seconds = duration.as_secs();
-    match seconds {
-        0 => format!("{} ms", duration.as_millis()),
-        1..120 => format!("{seconds} s"),
-        120..7200 => format!("{} min", seconds / 60),
-        7200..172_800 => format!("{} h", seconds / 3600),
-        _ => format!("{} days", seconds / 86_400),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_lists_are_cut_and_nothing_else() {
-        let print = |text: &str| brief(&text.parse().unwrap());
-        for whole in [
-            "cpus:1; mem:32; ports:[1-2, 5-6]",
-            "cpus(web):1; ports:[1-2, 5-6, 8-9, 11-12]",
-        ] {
-            assert_eq!(print(whole), whole);
-        }
-        assert_eq!(
-            print("cpus:1; ports:[1-2, 5-6, 8-9, 11-12, 14-15, 17-18]; zoo:[1-2]"),
-            "cpus:1; ports:[1-2, 5-6, 8-9, and 3 more]; zoo:[1-2]"
-        );
-    }
 }

@@ -1,0 +1,319 @@
+//! Runs allocation rounds, and keeps the allocator, agents and frameworks in step with the offers.
+
+use std::collections::BTreeMap;
+
+use allotment_allocator::{Allocation, Grant, InverseAllocation, Recovery};
+use allotment_proto::{mesos, scheduler};
+use allotment_types::{AgentId, FrameworkId, Resources, Timestamp};
+
+use crate::core::Core;
+use crate::core::offers::events::Fate;
+use crate::core::offers::inverse::{Answer, Said};
+use crate::core::offers::{Offer, Outgoing, RoundNews, refuse_for};
+use crate::core::out::{About, event_of};
+use crate::core::timers::Timer;
+
+impl Core {
+    /// Rounds run only while there are agents and frameworks.
+    pub(in crate::core) fn can_offer(&self) -> bool {
+        let has_supply = !self.agent_conns.is_empty() || self.demand.has_had_pools();
+        has_supply && !self.framework_conns.is_empty()
+    }
+
+    /// When the next allocation round is due.
+    pub(in crate::core) fn next_round(&self) -> Option<Timestamp> {
+        if !self.can_offer() {
+            return None;
+        }
+        let wake = || {
+            self.allocator
+                .next_deadline()
+                .into_iter()
+                .chain(self.demand.wake())
+                .min()
+        };
+        Some(self.offers.next_round(self.out.now, wake))
+    }
+
+    /// Runs a round and sends what it decided, one OFFERS event per framework.
+    pub(in crate::core) fn allocate(&mut self) {
+        let now = self.out.now;
+        let due = self.next_round();
+        self.out.activity.round_wait = self.offers.begin_round(now, due);
+        self.out.activity.rounds += 1;
+        self.out.counters.allocation_runs += 1;
+        let mut outgoing = Outgoing::new();
+        self.plan_round(&mut outgoing);
+        let round = self.allocator.allocate(now);
+        self.offers.end_round(&round);
+        self.out.counters.allocation_looks += round.looks;
+        self.out.counters.allocation_runs_unfinished += u64::from(round.unfinished);
+        for allocation in round.allocations {
+            self.make_offer(allocation, &mut outgoing);
+        }
+        self.report_plan(&mut outgoing);
+        for (id, news) in outgoing {
+            self.send_offers(&id, news);
+        }
+        self.send_inverse_offers(round.inverse);
+    }
+
+    /// Records an allocation as an offer, and returns its number.
+    pub(in crate::core) fn make_offer(
+        &mut self,
+        allocation: Allocation,
+        outgoing: &mut Outgoing,
+    ) -> Option<u64> {
+        let now = self.out.now;
+        let framework = self.frameworks.get_mut(&allocation.framework)?;
+        let agent = self.agents.get_mut(&allocation.agent)?;
+        let (number, offer) = self
+            .offers
+            .make(now, allocation, agent, framework, outgoing);
+        let Grant {
+            framework: id,
+            role,
+            resources,
+        } = &offer.grant;
+        agent.offered.add(resources);
+        agent.offers.insert(number);
+        framework.offers.insert(number);
+        let held = framework.held.entry(role.clone()).or_default();
+        held.offered.add(resources);
+        let hostname = || agent.hostname.to_string();
+        let news = &mut framework.offer_news;
+        if let Some(due) = news.add(now, Fate::Sent, 1, resources, &offer.agent, hostname) {
+            self.timers.set(due, Timer::OfferNews(id.clone()));
+        }
+        Some(number)
+    }
+
+    fn send_offers(&mut self, framework: &FrameworkId, news: RoundNews) {
+        let Some(conn) = self.frameworks.get(framework).and_then(|f| f.conn()) else {
+            return;
+        };
+        self.out.counters.offers_sent += news.n_offers();
+        for event in news.into_events() {
+            self.out.send_framework(conn, event);
+        }
+    }
+
+    /// Takes an offer off the books; its resources are now nobody's and must be recovered or
+    /// used by the caller.
+    pub(in crate::core) fn take_offer(&mut self, number: u64) -> Option<Offer> {
+        let offer = self.offers.take(number)?;
+        if let Some(agent) = self.agents.get_mut(&offer.agent) {
+            agent.offers.remove(&number);
+            agent.offered.subtract(&offer.grant.resources);
+        }
+        if let Some(framework) = self.frameworks.get_mut(&offer.grant.framework) {
+            framework.offers.remove(&number);
+            if let Some(held) = framework.held.get_mut(&offer.grant.role) {
+                held.offered.subtract(&offer.grant.resources);
+            }
+        }
+        Some(offer)
+    }
+
+    /// Makes resources free again.
+    pub(in crate::core) fn recover(&mut self, agent: &AgentId, grant: &Grant, recovery: Recovery) {
+        if grant.resources.is_empty() {
+            return;
+        }
+        self.allocator.recover(self.out.now, agent, grant, recovery);
+        self.offers.want_round();
+    }
+
+    /// Takes an offer back without telling its framework.
+    pub(in crate::core) fn withdraw_offer(&mut self, number: u64) {
+        if let Some(offer) = self.take_offer(number) {
+            self.recover(&offer.agent, &offer.grant, Recovery::Rescinded);
+        }
+    }
+
+    /// Takes an offer back and tells its framework.
+    pub(in crate::core) fn rescind_offer(&mut self, number: u64) {
+        self.demand.keep_room(number);
+        let Some(offer) = self.take_offer(number) else {
+            return;
+        };
+        self.recover(&offer.agent, &offer.grant, Recovery::Rescinded);
+        let Grant {
+            framework,
+            resources,
+            ..
+        } = &offer.grant;
+        self.note_offers(framework, &offer.agent, Fate::Rescinded, 1, resources);
+        self.tell_rescinded(framework, number);
+    }
+
+    /// Tells a framework that an offer is gone.
+    pub(in crate::core) fn tell_rescinded(&mut self, framework: &FrameworkId, number: u64) {
+        let framework = self.frameworks.get(framework);
+        if let Some(conn) = framework.and_then(|f| f.conn()) {
+            self.out
+                .send_framework(conn, self.offers.rescind_event(number));
+        }
+    }
+
+    pub(in crate::core) fn rescind_offers_of_agent(&mut self, agent: &AgentId) {
+        let numbers = self.agents.get(agent).map(|a| a.offers.clone());
+        for number in numbers.unwrap_or_default() {
+            self.rescind_offer(number);
+        }
+    }
+
+    pub(in crate::core) fn withdraw_offers_of_framework(&mut self, framework: &FrameworkId) {
+        let numbers = self.frameworks.get(framework).map(|f| f.offers.clone());
+        for number in numbers.unwrap_or_default() {
+            self.withdraw_offer(number);
+        }
+    }
+
+    pub(in crate::core) fn expire_offers(&mut self) {
+        let now = self.out.now;
+        while let Some(number) = self.offers.first_expired(now) {
+            self.out.counters.offers_expired += 1;
+            let Some(offer) = self.take_offer(number) else {
+                return;
+            };
+            let id = &offer.grant.framework;
+            let Some(framework) = self.frameworks.get_mut(id) else {
+                continue;
+            };
+            let timeout = self.config.offer_timeout;
+            let refuse_for = framework.silences.note(now, &offer.agent, timeout);
+            let declined = Recovery::Declined {
+                refuse_for,
+                used_some: false,
+            };
+            self.recover(&offer.agent, &offer.grant, declined);
+            let fate = Fate::Expired { refuse_for };
+            self.note_offers(id, &offer.agent, fate, 1, &offer.grant.resources);
+            self.tell_rescinded(id, number);
+        }
+    }
+
+    pub(in crate::core) fn framework_answers(&mut self, id: &FrameworkId) {
+        if let Some(framework) = self.frameworks.get_mut(id) {
+            framework.silences.end();
+            framework.used_last_offer = false;
+        }
+    }
+
+    /// Notes what happened to `n_offers` offers of one agent; people hear of it soon.
+    pub(in crate::core) fn note_offers(
+        &mut self,
+        framework: &FrameworkId,
+        agent: &AgentId,
+        fate: Fate,
+        n_offers: usize,
+        resources: &Resources,
+    ) {
+        let Some(known) = self.frameworks.get_mut(framework) else {
+            return;
+        };
+        let news = &mut known.offer_news;
+        if let Some(due) = news.add(self.out.now, fate, n_offers, resources, agent, || {
+            let known = self.agents.get(agent);
+            known.map_or_else(|| agent.to_string(), |known| known.hostname.to_string())
+        }) {
+            self.timers.set(due, Timer::OfferNews(framework.clone()));
+        }
+    }
+
+    pub(in crate::core) fn on_offer_news_due(&mut self, id: &FrameworkId) {
+        let now = self.out.now;
+        let Some(framework) = self.frameworks.get_mut(id) else {
+            return;
+        };
+        for summary in framework.offer_news.take_due(now, &framework.info.name) {
+            let about = About {
+                agent: summary.agent.as_ref(),
+                framework: Some(id),
+                task: None,
+            };
+            self.out
+                .publish_offers(summary.kind, about, summary.message);
+        }
+    }
+
+    /// Asks; one event per framework.
+    fn send_inverse_offers(&mut self, round: Vec<InverseAllocation>) {
+        let since = self.out.now;
+        let mut by_framework: BTreeMap<FrameworkId, Vec<mesos::InverseOffer>> = BTreeMap::new();
+        for asked in round {
+            let Some(agent) = self.agents.get_mut(&asked.agent) else {
+                continue;
+            };
+            let framework = asked.framework.clone();
+            let (wire, answer) = self.offers.make_inverse(since, asked, agent);
+            agent.answers.insert(framework.clone(), answer);
+            by_framework.entry(framework).or_default().push(wire);
+        }
+        for (id, inverse_offers) in by_framework {
+            if let Some(conn) = self.frameworks.get(&id).and_then(|f| f.conn()) {
+                let mut event = event_of(scheduler::event::Type::InverseOffers);
+                event.inverse_offers = Some(scheduler::event::InverseOffers { inverse_offers });
+                self.out.send_framework(conn, event);
+            }
+        }
+    }
+
+    /// ACCEPT_INVERSE_OFFERS and DECLINE_INVERSE_OFFERS. Those that are gone were rescinded while
+    /// the answer was on its way.
+    pub(in crate::core) fn on_inverse_answer(
+        &mut self,
+        id: &FrameworkId,
+        offers: &[mesos::OfferId],
+        filters: Option<&mesos::Filters>,
+        said: Said,
+    ) {
+        let since = self.out.now;
+        let again = since + refuse_for(filters);
+        for offer in offers {
+            let Some(agent_id) = self.offers.take_inverse(id, offer) else {
+                continue;
+            };
+            let Some(agent) = self.agents.get_mut(&agent_id) else {
+                continue;
+            };
+            let answer = Answer::new(said, since);
+            let before = agent.answers.insert(id.clone(), answer);
+            self.allocator.answer_inverse(&agent_id, id, Some(again));
+            if before.is_none_or(|before| before.said() != said) {
+                let verb = match said {
+                    Said::Accepted => "agreed to vacate",
+                    Said::Declined => "declined to vacate",
+                    Said::Asked => "was asked to vacate",
+                };
+                let name = self.frameworks.get(id).map_or("", |f| &f.info.name);
+                let about = About {
+                    agent: Some(&agent_id),
+                    framework: Some(id),
+                    task: None,
+                };
+                let message = format!("framework {name} {verb} agent {}", agent.hostname);
+                self.out.publish("inverse-offer-answered", about, message);
+            }
+        }
+    }
+
+    /// The agent stays, or is gone: nobody needs to answer any more.
+    pub(in crate::core) fn rescind_inverse_offers_of_agent(&mut self, agent: &AgentId) {
+        for (number, (framework, _)) in self.offers.remove_inverse(|_, a| a == agent) {
+            self.allocator.answer_inverse(agent, &framework, None);
+            if let Some(conn) = self.frameworks.get(&framework).and_then(|f| f.conn()) {
+                self.out
+                    .send_framework(conn, self.offers.rescind_inverse_event(number));
+            }
+        }
+    }
+
+    /// The framework went away and will be asked again when it is back.
+    pub(in crate::core) fn withdraw_inverse_offers_of_framework(&mut self, id: &FrameworkId) {
+        for (_, (_, agent)) in self.offers.remove_inverse(|framework, _| framework == id) {
+            self.allocator.answer_inverse(&agent, id, None);
+        }
+    }
+}
