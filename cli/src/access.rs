@@ -16,16 +16,13 @@ pub(crate) mod user;
 use std::process::ExitCode;
 
 use allotment_client::enroll::{EnrollmentRequest, enroll};
-use allotment_proto::allot::access_client::AccessClient;
+use allotment_operator::access::{change, client, list};
 use allotment_proto::allot::change_access_request::Change;
-use allotment_proto::allot::{
-    AccessView, ChangeAccessRequest, ChangeAccessResponse, ListAccessRequest, WhoAmIRequest,
-};
+use allotment_proto::allot::{ChangeAccessResponse, WhoAmIRequest};
 use allotment_security::Invitation;
 
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::leader::Leader;
 use crate::{credentials, output};
 
 pub(crate) use authority::Args as Authority;
@@ -90,24 +87,6 @@ pub(crate) async fn whoami(ctx: &Context) -> anyhow::Result<ExitCode> {
         &[("identity", who.into()), ("permissions", may.into())],
     )?;
     Ok(ExitCode::SUCCESS)
-}
-
-async fn client(ctx: &Context) -> anyhow::Result<AccessClient<Leader>> {
-    Ok(AccessClient::new(ctx.leader().await?))
-}
-
-pub(crate) async fn list(ctx: &Context) -> anyhow::Result<AccessView> {
-    let answer = client(ctx).await?.list(ListAccessRequest {}).await;
-    Ok(answer.map_err(|status| ctx.refused(&status))?.into_inner())
-}
-
-pub(crate) async fn change(ctx: &Context, change: Change) -> anyhow::Result<ChangeAccessResponse> {
-    let change = Some(change);
-    let answer = client(ctx)
-        .await?
-        .change(ChangeAccessRequest { change })
-        .await;
-    Ok(answer.map_err(|status| ctx.refused(&status))?.into_inner())
 }
 
 /// Does it and says what was done.

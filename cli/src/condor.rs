@@ -40,7 +40,7 @@ pub(crate) struct Install {
 pub(crate) fn install(args: &Install) -> anyhow::Result<ExitCode> {
     let program =
         std::env::current_exe().context("cannot determine the path of this executable")?;
-    crate::roles::make_folder(&args.dir)?;
+    allotment_operator::host::make_folder(&args.dir)?;
     let dir = std::fs::canonicalize(&args.dir)?;
     for (name, _) in TOOLS {
         let link = dir.join(name);
@@ -118,7 +118,7 @@ impl Pool for Context {
     }
 
     fn agents(&self) -> LocalBoxFuture<'_, anyhow::Result<Vec<AgentView>>> {
-        crate::node::agents(self).boxed_local()
+        allotment_operator::node::agents(self).boxed_local()
     }
 
     fn enter(&self, task: &str, rest: &[String]) -> anyhow::Error {

@@ -1,21 +1,19 @@
 //! Which cluster a command talks to and how it answers.
 
 use std::ffi::{OsStr, OsString};
+use std::ops::Deref;
 use std::path::PathBuf;
 
 use allotment_client::members;
-use allotment_proto::allot::masters_client::MastersClient;
-use allotment_proto::allot::operator_client::OperatorClient;
+use allotment_operator::ClusterClient;
+pub(crate) use allotment_operator::base_url;
 use allotment_security::Credentials;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
 use crate::credentials;
-use crate::discover;
 use crate::exit::Failure;
-use crate::leader::Leader;
 use crate::output::Format;
-use crate::rpc::{self, Peer};
 
 /// Where the help of every command lists what all commands share.
 pub(crate) const COMMON: &str = "Common options";
@@ -75,18 +73,19 @@ pub(crate) fn keep_to_one_cluster(matches: &mut ArgMatches) {
 /// What a command needs beside its own arguments.
 #[derive(Debug, Clone)]
 pub(crate) struct Context {
-    /// The masters' addresses, `http://host:port` without a slash at the end, with commas between.
-    pub(crate) master: String,
-    /// The same as a list.
-    pub(crate) masters: Vec<String>,
-    /// Somebody named them: then nothing may happen to another cluster.
-    pub(crate) is_named: bool,
+    cluster: ClusterClient,
     /// How to print listings and single things.
     pub(crate) output: Format,
     /// The file with credentials that was named.
     pub(crate) credentials: Option<PathBuf>,
-    services: Option<String>,
-    batch: Option<String>,
+}
+
+impl Deref for Context {
+    type Target = ClusterClient;
+
+    fn deref(&self) -> &ClusterClient {
+        &self.cluster
+    }
 }
 
 impl Context {
@@ -120,97 +119,21 @@ impl Context {
         let given = given.split(',').map(str::trim);
         let masters: Vec<String> = given.filter(|m| !m.is_empty()).map(base_url).collect();
         Self {
-            is_named: connection.master.is_some(),
-            master: masters.join(","),
-            masters,
+            cluster: ClusterClient {
+                is_named: connection.master.is_some(),
+                master: masters.join(","),
+                masters,
+                services: connection.services.as_deref().map(base_url),
+                batch: connection.batch.as_deref().map(base_url),
+                on_note: crate::output::note,
+            },
             output: connection.output,
             credentials: file_named(connection.credentials.as_deref()),
-            services: connection.services.as_deref().map(base_url),
-            batch: connection.batch.as_deref().map(base_url),
         }
-    }
-
-    /// Where the services framework serves, without a slash at the end.
-    ///
-    /// # Errors
-    /// [`Failure::Unreachable`] when it served where the master says, and does not any more, or when
-    /// the masters that were named do not know it.
-    pub(crate) async fn services_url(&self) -> Result<String, Failure> {
-        match &self.services {
-            Some(url) => Ok(url.clone()),
-            None => discover::framework(self, Peer::Services, "services", 8080).await,
-        }
-    }
-
-    /// Where the batch framework serves, without a slash at the end.
-    ///
-    /// # Errors
-    /// As [`Self::services_url`].
-    pub(crate) async fn batch_url(&self) -> Result<String, Failure> {
-        match &self.batch {
-            Some(url) => Ok(url.clone()),
-            None => discover::framework(self, Peer::Batch, "batch", 9618).await,
-        }
-    }
-
-    /// A client of the master's operator API.
-    pub(crate) async fn operator(&self) -> anyhow::Result<OperatorClient<Leader>> {
-        Ok(self.find_operator().await?)
-    }
-
-    /// The same, for those who must tell why there is none.
-    pub(crate) async fn find_operator(&self) -> Result<OperatorClient<Leader>, Failure> {
-        let operator = OperatorClient::new(self.leader().await?);
-        Ok(operator.max_decoding_message_size(allotment_proto::ANSWER_LEN_MAX))
-    }
-
-    /// A client of the leading master's membership API.
-    pub(crate) async fn leading_master(&self) -> anyhow::Result<MastersClient<Leader>> {
-        Ok(MastersClient::new(self.leader().await?))
-    }
-
-    /// A connection to the leader of the one cluster that all masters belong to.
-    pub(crate) async fn leader(&self) -> Result<Leader, Failure> {
-        Leader::find(&self.masters).await
-    }
-
-    /// What a call that the master refused means for the user.
-    pub(crate) fn refused(&self, status: &tonic::Status) -> anyhow::Error {
-        rpc::refused(Peer::Master, &self.master, status)
     }
 }
 
 /// An empty variable names nothing.
 fn file_named(given: Option<&OsStr>) -> Option<PathBuf> {
     given.filter(|given| !given.is_empty()).map(PathBuf::from)
-}
-
-/// `host:port`, `http://host:port/` and `http://host:port` are one address, and so is `https://`:
-/// whoever has credentials speaks TLS.
-pub(crate) fn base_url(given: &str) -> String {
-    let trimmed = given.trim_end_matches('/');
-    if let Some(place) = trimmed.strip_prefix("https://") {
-        format!("http://{place}")
-    } else if trimmed.contains("://") {
-        trimmed.to_owned()
-    } else {
-        format!("http://{trimmed}")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::base_url;
-
-    #[test]
-    fn an_address_may_come_without_scheme_or_with_a_slash() {
-        for given in [
-            "10.0.0.1:5050",
-            "http://10.0.0.1:5050/",
-            "http://10.0.0.1:5050",
-            "https://10.0.0.1:5050/",
-        ] {
-            assert_eq!(base_url(given), "http://10.0.0.1:5050");
-        }
-    }
 }

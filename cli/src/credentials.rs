@@ -276,7 +276,7 @@ async fn rejoin(
 /// The names and addresses of a role that listens here, the one that others use first.
 pub(crate) fn hosts(names: &[Option<&str>], ip: std::net::IpAddr) -> Vec<String> {
     let mut hosts: Vec<String> = Vec::new();
-    let own = crate::roles::hostname();
+    let own = allotment_operator::host::hostname();
     let named = names.iter().flatten().map(|name| {
         let name = name.split_once("://").map_or(*name, |(_, place)| place);
         let name = name.trim_end_matches('/');

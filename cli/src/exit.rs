@@ -15,42 +15,9 @@
 use std::process::ExitCode;
 
 use allotment_batch::client;
+pub(crate) use allotment_operator::failure::{Failure, is_closed_pipe, usage};
 
 use crate::output;
-
-/// Errors that have an exit code of their own; every other error exits with 1.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Failure {
-    /// A flag, an argument or an input file is wrong and nothing was done.
-    #[error("{0}")]
-    Usage(String),
-    /// What was named does not exist.
-    #[error("{0}")]
-    NotFound(String),
-    /// Nobody answers; the text has the address, the cause and what to do.
-    #[error("{0}")]
-    Unreachable(String),
-}
-
-impl Failure {
-    /// The exit code.
-    pub(crate) const fn code(&self) -> u8 {
-        match self {
-            Self::Usage(_) => 2,
-            Self::NotFound(_) => 3,
-            Self::Unreachable(_) => 4,
-        }
-    }
-}
-
-impl From<client::Failure> for Failure {
-    fn from(failure: client::Failure) -> Self {
-        match failure {
-            client::Failure::Usage(text) => Self::Usage(text),
-            client::Failure::NotFound(text) => Self::NotFound(text),
-        }
-    }
-}
 
 /// An exit status as the system counts it.
 pub(crate) fn status(status: i32) -> ExitCode {
@@ -74,13 +41,11 @@ pub(crate) fn of_command(ended: anyhow::Result<u8>) -> ExitCode {
     ExitCode::from(OWN_FAILURE + code_of(&error))
 }
 
-/// Whether it means that nobody reads what we print.
-pub(crate) fn is_closed_pipe(error: &anyhow::Error) -> bool {
-    error.chain().any(|cause| {
-        cause
-            .downcast_ref::<std::io::Error>()
-            .is_some_and(|io| io.kind() == std::io::ErrorKind::BrokenPipe)
-    })
+fn of_batch_failure(failure: client::Failure) -> Failure {
+    match failure {
+        client::Failure::Usage(text) => Failure::Usage(text),
+        client::Failure::NotFound(text) => Failure::NotFound(text),
+    }
 }
 
 fn code_of(error: &anyhow::Error) -> u8 {
@@ -89,7 +54,7 @@ fn code_of(error: &anyhow::Error) -> u8 {
             cause
                 .downcast_ref::<client::Failure>()
                 .cloned()
-                .map(Failure::from)
+                .map(of_batch_failure)
         };
         cause.downcast_ref::<Failure>().cloned().or_else(of_batch)
     });

@@ -23,7 +23,7 @@ pub(crate) fn temporary_beside(file: &Path) -> anyhow::Result<tempfile::NamedTem
     let directory = file.parent().filter(|it| !it.as_os_str().is_empty());
     let created = tempfile::NamedTempFile::new_in(directory.unwrap_or_else(|| Path::new(".")));
     created.map_err(|error| {
-        crate::roles::usage(format!("cannot write {}: {}", file.display(), error.kind()))
+        crate::exit::usage(format!("cannot write {}: {}", file.display(), error.kind()))
     })
 }
 

@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use allotment_proto::allot::{FrameworkView, ListFrameworksRequest, RemoveFrameworkRequest};
+use allotment_operator::framework::{find, frameworks};
+use allotment_proto::allot::{FrameworkView, RemoveFrameworkRequest};
 
 use crate::context::Context;
 use crate::output::{self, Cell, Row, Watch};
@@ -54,20 +55,6 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// The one framework that `asked` names.
-pub(crate) async fn find(ctx: &Context, asked: &str) -> anyhow::Result<FrameworkView> {
-    let frameworks = frameworks(ctx).await?;
-    let found = view::pick("framework", asked, &frameworks, |f| (&f.id, &f.name))?;
-    Ok(found.clone())
-}
-
-async fn frameworks(ctx: &Context) -> anyhow::Result<Vec<FrameworkView>> {
-    let mut operator = ctx.operator().await?;
-    let answer = operator.list_frameworks(ListFrameworksRequest {}).await;
-    let answer = answer.map_err(|status| ctx.refused(&status))?;
-    Ok(answer.into_inner().frameworks)
 }
 
 impl Row for FrameworkView {

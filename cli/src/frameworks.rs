@@ -109,7 +109,7 @@ impl Invocation {
             return (extension.run)(ctx, flags, &self.matches).await;
         }
         let descriptor = self.shipped.descriptor;
-        let directory = roles::state_folder(descriptor.name)?;
+        let directory = allotment_operator::host::state_folder(descriptor.name)?;
         let (launch, common) = flags.launch(ctx, descriptor, directory).await?;
         roles::serve(&common, launch, async |launch| {
             (descriptor.start)(launch).await.map(roles::Role::Framework)

@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use crate::context::Context;
 use crate::output::{self, Cell, Row, Watch};
 use crate::rpc::{self, Peer};
-use crate::{node, view};
+use crate::view;
 
 /// Arguments of `allot image`.
 #[derive(Debug, clap::Args)]
@@ -115,7 +115,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
 
 /// The nodes that were named, or all that answer.
 async fn chosen(ctx: &Context, names: &[String]) -> anyhow::Result<Vec<AgentView>> {
-    let all = node::agents(ctx).await?;
+    let all = allotment_operator::node::agents(ctx).await?;
     if names.is_empty() {
         let answering = all.into_iter().filter(|node| node.state == "registered");
         let answering: Vec<AgentView> = answering.collect();

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use allotment_agent::{Attributes, Declared};
 use allotment_batch::core::sharing::FILE_SYSTEM_DOMAIN;
+use allotment_operator::host::make_folder;
 use allotment_types::{FaultDomain, Resources};
 use anyhow::Context as _;
 
 use crate::cluster::{AgentSettings, Cluster, Settings, machine, plan};
-use crate::roles::{self, Role, make_folder};
+use crate::roles::{self, Role};
 use crate::{frameworks, signals};
 
 /// Arguments of `allot local`.
@@ -90,7 +91,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
 fn settings(args: Args) -> anyhow::Result<Settings> {
     let folder = match args.data {
         Some(folder) => folder,
-        None => roles::state_folder("local")?,
+        None => allotment_operator::host::state_folder("local")?,
     };
     make_folder(&folder)?;
     let folder = folder
@@ -105,7 +106,7 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
     let given: Vec<&Declared> = match args.resources.as_slice() {
         [] => vec![&nothing; n_agents],
         [same] if n_agents > 1 && !same.completed(&Resources::EMPTY).ports().is_empty() => {
-            return Err(roles::usage(format!(
+            return Err(crate::exit::usage(format!(
                 "--resources would offer the same ports on {n_agents} agents of one machine; \
                  omit the ports, or pass --resources once per agent"
             )));
@@ -113,7 +114,7 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
         [same] => vec![same; n_agents],
         each if each.len() == n_agents => each.iter().collect(),
         each => {
-            return Err(roles::usage(format!(
+            return Err(crate::exit::usage(format!(
                 "--resources is given {} times for {n_agents} agents; pass it once for all, or \
                  once per agent",
                 each.len()
@@ -128,7 +129,10 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
     let master_domain = domains.first().cloned().flatten();
     let declared = args.file_system_domain.iter();
     let declared = declared.map(|name| format!("{FILE_SYSTEM_DOMAIN}:{name}"));
-    let attributes: Attributes = declared.collect::<String>().parse().map_err(roles::usage)?;
+    let attributes: Attributes = declared
+        .collect::<String>()
+        .parse()
+        .map_err(crate::exit::usage)?;
     let agents = shares
         .zip(1..)
         .zip(domains)
@@ -140,7 +144,7 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
             };
             Ok(AgentSettings {
             port: port.ok_or_else(|| {
-                roles::usage(format!(
+                crate::exit::usage(format!(
                     "--port {} leaves no room for the ports of {n_agents} agents after it; choose \
                      a lower one, or 0",
                     args.port
@@ -172,7 +176,7 @@ fn domains(given: Vec<FaultDomain>, n_agents: usize) -> anyhow::Result<Vec<Optio
         0 => Ok(vec![None; n_agents]),
         1 => Ok(vec![given.into_iter().next(); n_agents]),
         n if n == n_agents => Ok(given.into_iter().map(Some).collect()),
-        n => Err(roles::usage(format!(
+        n => Err(crate::exit::usage(format!(
             "--domain is given {n} times for {n_agents} agents; pass it once for all, or once \
              per agent"
         ))),

@@ -1,19 +1,18 @@
 //! The `allot` binary: every role and every operator command.
 //!
 //! - [`cli`]: the tree of commands and flags. [`help`]: their groups. `reference`: their pages.
-//! - [`context`]: which cluster a command talks to. [`leader`]: retries across a change of leader.
+//! - [`context`]: which cluster a command talks to. [`allotment_operator`] reaches it.
 //! - [`credentials`]: who asks.
 //! - [`output`]: how anything is printed; [`exit`]: what exit codes mean.
 //! - [`condor`]: the commands of HTCondor, which are this program under their names.
 //! - [`completions`]: what a shell asks while a line is typed.
-//! - [`amount`], [`files`]: what people typed and saved. [`http`], [`rpc`]: the two ways to ask a role something.
+//! - [`amount`], [`files`]: what people typed and saved.
 //! - One module per command; the work itself is in the role crates.
 
 mod access;
 mod amount;
 mod app;
 mod cli;
-mod clock;
 mod cluster;
 mod completions;
 mod condor;
@@ -21,7 +20,6 @@ mod context;
 mod credentials;
 mod demand;
 mod demo;
-mod discover;
 mod doctor;
 mod events;
 mod exit;
@@ -30,11 +28,9 @@ mod framework;
 mod frameworks;
 mod function;
 mod help;
-mod http;
 mod image;
 mod job;
 mod kubernetes;
-mod leader;
 mod local;
 mod logging;
 mod manual;
@@ -47,7 +43,6 @@ mod pool;
 mod reference;
 mod role;
 mod roles;
-mod rpc;
 mod run;
 mod serve;
 mod setup;
@@ -64,6 +59,8 @@ mod volume;
 mod why;
 
 use std::process::ExitCode;
+
+use allotment_operator::{clock, discover, http, leader, rpc};
 
 /// Masters and agents make many small messages on several threads at once, and glibc lets the heaps
 /// of threads grow by one `mprotect` after the other: a fifth of a leader's time. One after the other

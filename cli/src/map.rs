@@ -24,10 +24,10 @@ use self::inputs::{Inputs, Mode};
 use self::results::Printer;
 use crate::context::Context;
 use crate::exit::Failure;
+use crate::exit::usage;
 use crate::function::api::Api;
 use crate::function::settings::Settings;
 use crate::output::{self, Format};
-use crate::roles::usage;
 use crate::signals;
 
 /// What a shell reports after Ctrl-C.

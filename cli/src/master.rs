@@ -1,29 +1,17 @@
 //! `allot master list` and its siblings: the masters of a cluster, and the registry they keep.
 
-mod agree;
-pub(crate) mod check;
-
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use allotment_client::members;
+use allotment_operator::master::{STATUS_TIMEOUT, check, masters, statuses};
 use allotment_proto::allot::change_masters_request::Change;
-use allotment_proto::allot::masters_client::MastersClient;
-use allotment_proto::allot::{
-    AddMaster, BackupRequest, ChangeMastersRequest, GetMasterStatusRequest, MasterStatus,
-    MasterView,
-};
+use allotment_proto::allot::{AddMaster, BackupRequest, ChangeMastersRequest, MasterView};
 use allotment_security::private;
 use anyhow::Context as _;
 
-pub(crate) use agree::agree;
-
-use crate::context::{Context, base_url};
-use crate::exit::Failure;
+use crate::context::Context;
 use crate::output::{self, Cell, Row, Tone, Watch};
-use crate::rpc::{self, Peer};
 
 /// Commands about masters.
 #[derive(Debug, clap::Subcommand)]
@@ -114,13 +102,6 @@ fn bare(master: &str) -> String {
     master.strip_prefix("http://").unwrap_or(master).to_owned()
 }
 
-pub(crate) async fn masters(ctx: &Context) -> anyhow::Result<Vec<MasterView>> {
-    let mut client = ctx.leading_master().await?;
-    let answer = client.get_status(GetMasterStatusRequest {}).await;
-    let status = answer.map_err(|status| ctx.refused(&status))?;
-    Ok(status.into_inner().masters)
-}
-
 async fn change(ctx: &Context, change: Change) -> anyhow::Result<()> {
     let mut client = ctx.leading_master().await?;
     let request = ChangeMastersRequest {
@@ -133,59 +114,6 @@ async fn change(ctx: &Context, change: Change) -> anyhow::Result<()> {
         _ => ctx.refused(&status),
     })?;
     output::line(&answer.into_inner().message)
-}
-
-/// A master that takes longer is of no use to the others either.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-
-async fn status_of(url: &str) -> Result<MasterStatus, String> {
-    let asked = async {
-        let channel = rpc::connect(Peer::Master, url)
-            .await
-            .map_err(|failure| failure.to_string())?;
-        let mut client = MastersClient::new(channel);
-        let answer = client.get_status(GetMasterStatusRequest {}).await;
-        answer
-            .map(tonic::Response::into_inner)
-            .map_err(|status| status.message().to_owned())
-    };
-    let asked = tokio::time::timeout(STATUS_TIMEOUT, asked).await;
-    asked.unwrap_or_else(|_| Err(format!("no response within {} s", STATUS_TIMEOUT.as_secs())))
-}
-
-/// Each member of a cluster, with its status or why it has none.
-pub(crate) type Answers = Vec<(MasterView, Result<MasterStatus, String>)>;
-
-/// The status of the first master that responds, and of every master that it lists.
-///
-/// # Errors
-/// No master responds, or they belong to different clusters.
-pub(crate) async fn statuses(ctx: &Context) -> Result<(MasterStatus, Answers), Failure> {
-    agree(&ctx.masters).await?;
-    let mut found = Err(Failure::Usage("no master is specified".to_owned()));
-    for master in &ctx.masters {
-        found = status_of(master).await.map_err(Failure::Unreachable);
-        if found.is_ok() {
-            break;
-        }
-    }
-    if found.is_err()
-        && let Some(known) = ctx.masters.iter().find_map(|m| members::of(m))
-    {
-        for master in known.masters() {
-            let status = status_of(&base_url(master)).await.ok();
-            if let Some(status) = status.filter(|status| known.is_cluster(&status.cluster_id)) {
-                found = Ok(status);
-                break;
-            }
-        }
-    }
-    let first = found?;
-    let mut answers = Vec::new();
-    for master in &first.masters {
-        answers.push((master.clone(), status_of(&base_url(&master.address)).await));
-    }
-    Ok((first, answers))
 }
 
 async fn check(ctx: &Context) -> anyhow::Result<ExitCode> {
@@ -240,7 +168,7 @@ async fn backup(ctx: &Context, file: PathBuf) -> anyhow::Result<()> {
 }
 
 async fn restore(file: PathBuf, data: Option<PathBuf>) -> anyhow::Result<()> {
-    let data = data.map_or_else(|| crate::roles::state_folder("master"), Ok)?;
+    let data = data.map_or_else(|| allotment_operator::host::state_folder("master"), Ok)?;
     let bytes = std::fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
     let folder = data.clone();
     let restored = tokio::task::spawn_blocking(move || {

@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
+use allotment_operator::network::fetch;
 use allotment_proto::allot::{
-    GetNetworkRequest, NetworkAgentView, NetworkEndpointView, NetworkProblem, NetworkServiceView,
-    NetworkView,
+    NetworkAgentView, NetworkEndpointView, NetworkProblem, NetworkServiceView, NetworkView,
 };
 
 use crate::context::Context;
@@ -36,12 +36,6 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         Some(Command::Show { name }) => show(ctx, &name).await?,
     }
     Ok(ExitCode::SUCCESS)
-}
-
-pub(crate) async fn fetch(ctx: &Context, service: Option<String>) -> anyhow::Result<NetworkView> {
-    let request = GetNetworkRequest { service };
-    let answer = ctx.operator().await?.get_network(request).await;
-    Ok(answer.map_err(|status| ctx.refused(&status))?.into_inner())
 }
 
 fn overview(ctx: &Context, view: &NetworkView) -> anyhow::Result<()> {

@@ -5,17 +5,18 @@ mod drain;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use allotment_operator::node::{agents, find};
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::allot::{
-    AgentView, ListAgentsRequest, RemoveAgentRequest, ReserveRequest, SetAgentRequest,
-    SetMaintenanceRequest,
+    AgentView, RemoveAgentRequest, ReserveRequest, SetAgentRequest, SetMaintenanceRequest,
 };
 use allotment_proto::convert;
 use allotment_types::{Resources, Role};
 
 use crate::context::Context;
+use crate::exit::usage;
 use crate::output::{self, Cell, Row, Watch};
-use crate::roles::{duration, usage};
+use crate::roles::duration;
 use crate::view;
 
 /// Arguments of `allot node`.
@@ -165,24 +166,6 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-pub(crate) async fn agents(ctx: &Context) -> anyhow::Result<Vec<AgentView>> {
-    let answer = ctx
-        .operator()
-        .await?
-        .list_agents(ListAgentsRequest {})
-        .await;
-    Ok(answer
-        .map_err(|status| ctx.refused(&status))?
-        .into_inner()
-        .agents)
-}
-
-pub(crate) async fn find(ctx: &Context, node: &str) -> anyhow::Result<AgentView> {
-    let agents = agents(ctx).await?;
-    let found = view::pick("node", node, &agents, |a| (&a.id, &a.hostname))?;
-    Ok(found.clone())
 }
 
 async fn set(ctx: &Context, node: &str, activity: Activity) -> anyhow::Result<()> {

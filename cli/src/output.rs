@@ -12,6 +12,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+pub(crate) use allotment_operator::view::{mib, short};
 use anyhow::Context as _;
 use console::{Style, Term};
 use serde::Serialize;
@@ -268,23 +269,6 @@ pub(crate) fn paint(text: &str, tone: Tone, colours: bool) -> String {
     }
     .apply_to(text)
     .to_string()
-}
-
-/// A size for people: `512 MiB`, `1.5 GiB`, from MiB.
-pub(crate) fn mib(mib: f64) -> String {
-    match mib {
-        m if m >= 1024.0 * 1024.0 => format!("{} TiB", short(m / 1024.0 / 1024.0)),
-        m if m >= 1024.0 => format!("{} GiB", short(m / 1024.0)),
-        m => format!("{} MiB", short(m)),
-    }
-}
-
-/// A number with at most two decimals and no trailing zeros.
-pub(crate) fn short(number: f64) -> String {
-    let text = format!("{number:.2}");
-    let text = text.trim_end_matches('0').trim_end_matches('.');
-    // Of what rounds to nothing no sign is left.
-    if text == "-0" { "0" } else { text }.to_owned()
 }
 
 #[cfg(test)]

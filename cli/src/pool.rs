@@ -13,9 +13,9 @@ use hyper::{Method, StatusCode};
 
 use crate::context::Context;
 use crate::discover;
+use crate::exit::usage;
 use crate::http::{self, Reply};
 use crate::output::{self, Format, Watch};
-use crate::roles::usage;
 use crate::rpc::Peer;
 
 /// Between two looks at a pool that is being removed.

@@ -2,9 +2,8 @@
 
 use std::process::ExitCode;
 
-use allotment_proto::allot::{
-    ListRolesRequest, RoleView, ScalarView, SetQuotaRequest, SetWeightRequest,
-};
+use allotment_operator::role::roles;
+use allotment_proto::allot::{RoleView, ScalarView, SetQuotaRequest, SetWeightRequest};
 
 use crate::amount;
 use crate::context::Context;
@@ -197,12 +196,6 @@ async fn quota(ctx: &Context, command: Quota) -> anyhow::Result<()> {
         output::note(warning);
     }
     show(ctx, &set.role)
-}
-
-pub(crate) async fn roles(ctx: &Context) -> anyhow::Result<Vec<RoleView>> {
-    let answer = ctx.operator().await?.list_roles(ListRolesRequest {}).await;
-    let answer = answer.map_err(|status| ctx.refused(&status))?;
-    Ok(answer.into_inner().roles)
 }
 
 async fn find(ctx: &Context, name: &str) -> anyhow::Result<RoleView> {

@@ -14,6 +14,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use allotment_client::enroll::{EnrollmentRequest, enroll_as};
+use allotment_operator::host::hostname;
 use allotment_proto::allot::access_client::AccessClient;
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{ChangeAccessRequest, MakeToken};
@@ -25,7 +26,6 @@ use crate::context::base_url;
 use crate::credentials::ADMIN;
 use crate::exit::Failure;
 use crate::frameworks::SHIPPED;
-use crate::roles::hostname;
 use crate::{clock, credentials, output, rpc};
 
 /// What the units read.

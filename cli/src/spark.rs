@@ -99,7 +99,12 @@ pub(crate) async fn run(ctx: &Context, command: Command) -> anyhow::Result<ExitC
             } else {
                 "stderr"
             };
-            task::logs(&task::find(ctx, id).await?, file, follow).await?;
+            task::logs(
+                &allotment_operator::task::find(ctx, id).await?,
+                file,
+                follow,
+            )
+            .await?;
         }
         Command::Wait(args) => return Ok(exit::of_command(wait::run(ctx, &args).await)),
         Command::Rm(named) => {

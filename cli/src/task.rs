@@ -10,8 +10,9 @@ mod writer;
 
 use std::process::ExitCode;
 
+use allotment_operator::task::{find, list};
 use allotment_proto::allot::sandbox_client::SandboxClient;
-use allotment_proto::allot::{KillTaskRequest, ListTasksRequest, SandboxReadRequest, TaskView};
+use allotment_proto::allot::{KillTaskRequest, SandboxReadRequest, TaskView};
 
 pub(crate) use attach::{Left, at_terminal};
 pub(crate) use terminal::window;
@@ -109,10 +110,10 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             if some_place && chosen().await?.is_empty() {
                 // No tasks there, or no such place?
                 if let Some(asked) = &framework {
-                    crate::framework::find(ctx, asked).await?;
+                    allotment_operator::framework::find(ctx, asked).await?;
                 }
                 if let Some(asked) = &node {
-                    crate::node::find(ctx, asked).await?;
+                    allotment_operator::node::find(ctx, asked).await?;
                 }
             }
             output::listing(ctx.output, watch, chosen).await?;
@@ -157,33 +158,6 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
 /// Whether a task belongs to what was asked for, by id, the beginning of it, or name.
 fn is_of(asked: Option<&str>, id: &str, name: &str) -> bool {
     asked.is_none_or(|asked| id.starts_with(asked) || name == asked)
-}
-
-/// Tasks whose id is or begins with `task_id`; all of them for `None`.
-pub(crate) async fn list(
-    ctx: &Context,
-    task_id: Option<&str>,
-    ended: bool,
-) -> anyhow::Result<Vec<TaskView>> {
-    let request = ListTasksRequest {
-        task_id: task_id.map(str::to_owned),
-        ended,
-        ..Default::default()
-    };
-    let answer = ctx.operator().await?.list_tasks(request).await;
-    Ok(answer
-        .map_err(|status| ctx.refused(&status))?
-        .into_inner()
-        .tasks)
-}
-
-/// The one task that `asked` names, live or lately ended. Of several runs of one id the latest
-/// counts, which the master lists first.
-pub(crate) async fn find(ctx: &Context, asked: &str) -> anyhow::Result<TaskView> {
-    let mut tasks = list(ctx, Some(asked), true).await?;
-    let mut seen = std::collections::BTreeSet::new();
-    tasks.retain(|task| seen.insert((task.framework_id.clone(), task.id.clone())));
-    Ok(view::pick("task", asked, &tasks, |t| (&t.id, &t.id))?.clone())
 }
 
 /// Streams one file of the task's sandbox to stdout.

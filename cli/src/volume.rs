@@ -114,7 +114,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             watch,
         } => {
             let node = match node {
-                Some(name) => Some(crate::node::find(ctx, &name).await?.id),
+                Some(name) => Some(allotment_operator::node::find(ctx, &name).await?.id),
                 None => None,
             };
             let list = async || {

@@ -5,8 +5,9 @@ use std::io::{IsTerminal as _, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use allotment_operator::secret::set;
 use allotment_proto::allot::secrets_client::SecretsClient;
-use allotment_proto::allot::{PutSecretRequest, SecretPath, SecretView};
+use allotment_proto::allot::{SecretPath, SecretView};
 use allotment_security::private;
 
 use crate::context::Context;
@@ -93,19 +94,6 @@ fn read_value(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
         Ok(value) => Ok(value),
     }
     .map_err(Failure::Usage)
-}
-
-/// Creates or replaces a secret, and returns its full path.
-pub(crate) async fn set(ctx: &Context, path: String, value: Vec<u8>) -> anyhow::Result<String> {
-    let request = PutSecretRequest {
-        path,
-        value: value.into(),
-    };
-    let stored = SecretsClient::new(ctx.leader().await?).put(request).await;
-    Ok(stored
-        .map_err(|status| ctx.refused(&status))?
-        .into_inner()
-        .path)
 }
 
 /// Runs the command.

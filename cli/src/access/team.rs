@@ -2,13 +2,11 @@
 
 use std::process::ExitCode;
 
+use allotment_operator::access::{Team, teams_of};
 use allotment_proto::allot::change_access_request::Change;
-use allotment_proto::allot::{
-    AccessView, MakeToken, SetQuotaRequest, SetWeightRequest, TeamMembers,
-};
-use allotment_security::{private, teams};
+use allotment_proto::allot::{MakeToken, SetQuotaRequest, SetWeightRequest, TeamMembers};
+use allotment_security::private;
 use hyper::Method;
-use serde::Serialize;
 use serde_json::json;
 
 use super::{change, change_and_tell, list};
@@ -62,27 +60,6 @@ struct Add {
     /// Weight the team's fair share [default: unchanged; 1 for a new team]
     #[arg(long)]
     weight: Option<f64>,
-}
-
-#[derive(Debug, Serialize)]
-pub(crate) struct Team {
-    pub(crate) name: String,
-    unix_user: String,
-    pub(crate) members: Vec<String>,
-}
-
-pub(crate) fn teams_of(access: &AccessView) -> Vec<Team> {
-    let team = |name: &String| {
-        let rights = teams::grants(name).map(|grant| grant.to_string());
-        let principals = access.principals.iter();
-        let members = principals.filter(|p| rights.iter().all(|right| p.rights.contains(right)));
-        Team {
-            name: name.clone(),
-            unix_user: teams::account(name),
-            members: members.map(|member| member.name.clone()).collect(),
-        }
-    };
-    access.teams.iter().map(team).collect()
 }
 
 /// Runs the command.
@@ -151,7 +128,7 @@ async fn set_share(ctx: &Context, args: &Add) -> anyhow::Result<()> {
     if args.limit.is_none() && args.guarantee.is_none() {
         return Ok(());
     }
-    let mut roles = crate::role::roles(ctx).await?.into_iter();
+    let mut roles = allotment_operator::role::roles(ctx).await?.into_iter();
     let before = roles
         .find(|known| known.name == args.team)
         .unwrap_or_default();

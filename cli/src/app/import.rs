@@ -1,5 +1,6 @@
 //! `allot app import`: creates or updates the group of a Compose file, and stores its secrets.
 
+use allotment_operator::secret;
 use allotment_services::compose::{self, Imported};
 use allotment_services::core::id::resolve;
 use anyhow::Context as _;
@@ -8,7 +9,6 @@ use serde_json::{Value, json};
 
 use super::api::{Api, group_path};
 use super::{Change, bytes_of, done};
-use crate::access::secret;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Format};

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use allotment_framework_sdk::sandbox::{self, Window};
+use allotment_operator::task;
 use allotment_proto::allot::TaskView;
 use allotment_services::core::id::InstanceId;
 use allotment_types::{FrameworkId, TaskId};
@@ -12,7 +13,7 @@ use serde_json::Value;
 use super::api::Api;
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::{output, task};
+use crate::output;
 
 /// Prints what every live task of an app wrote; with several, each line begins with its task. When
 /// none runs, what the last one wrote tells why.

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use allotment_agent::Attributes;
 use allotment_framework_sdk::runtime::{Launch, StartError};
+use allotment_operator::host::make_folder;
 use allotment_proto::allot::ListFrameworksRequest;
 use allotment_proto::allot::operator_client::OperatorClient;
 use allotment_security::Credentials;
@@ -26,7 +27,7 @@ use anyhow::Context as _;
 use futures_util::future::{join_all, select_all};
 
 use crate::frameworks::{self, Shipped};
-use crate::roles::{self, Role, make_folder};
+use crate::roles::{self, Role};
 use crate::rpc;
 use lock::Lock;
 
@@ -115,7 +116,7 @@ async fn start_framework(
             credentials: Credentials::none(),
             role: role.clone(),
             role_if_new: role_if_new.clone(),
-            user: roles::user(),
+            user: allotment_operator::host::user(),
             leader_lease: Duration::from_secs(10),
             data_dir: data_dir.clone(),
             // The folder's lock says so.
@@ -184,7 +185,7 @@ impl Cluster {
         if let Some(timeout) = settings.offer_timeout {
             config.offer_timeout = timeout;
         }
-        config.validate().map_err(roles::usage)?;
+        config.validate().map_err(crate::exit::usage)?;
         let master = roles::master::start(config, &settings.allocator, Vec::new()).await?;
         let master_url = master.url().to_owned();
         self.add(Role::Master(master), on_ready)?;

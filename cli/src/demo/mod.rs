@@ -22,6 +22,7 @@ mod story;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use allotment_operator::host::make_folder;
 use allotment_proto::allot::{AgentView, ListAgentsRequest};
 use allotment_types::{Fixed, Name, Ranges, Resources};
 use anyhow::Context as _;
@@ -29,7 +30,7 @@ use anyhow::Context as _;
 use crate::cluster::{AgentSettings, Cluster, Settings, ports};
 use crate::context::{Connection, Context};
 use crate::output::Format;
-use crate::roles::{Role, make_folder};
+use crate::roles::Role;
 use crate::{output, signals};
 use screen::Screen;
 use story::Story;

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use allotment_operator::master::{Answers, statuses};
+use allotment_operator::{access, network, node};
 use allotment_proto::allot::{
     AgentView, FrameworkView, HolderView, HostReport, ListFrameworksRequest, NetworkView, TokenView,
 };
@@ -11,10 +13,9 @@ use futures_util::{StreamExt as _, stream};
 use hyper::Method;
 
 use crate::context::{Context, base_url};
-use crate::master::check::{Verdict, verdict};
-use crate::master::{Answers, statuses};
+use crate::http;
 use crate::rpc::Peer;
-use crate::{access, http, network, node, roles};
+use allotment_operator::master::check::{Verdict, verdict};
 
 /// The data directory of the package.
 const PACKAGE_DATA: &str = "/var/lib/allot";
@@ -60,7 +61,7 @@ pub(super) struct Probe {
 pub(super) fn host() -> Host {
     let package = Some(PathBuf::from(PACKAGE_DATA)).filter(|directory| directory.exists());
     let wanted = package
-        .or_else(|| roles::state_folder("agent").ok())
+        .or_else(|| allotment_operator::host::state_folder("agent").ok())
         .unwrap_or_default();
     let existing = wanted.ancestors().find(|directory| directory.exists());
     let directory = existing.unwrap_or_else(|| Path::new("/")).to_owned();

@@ -44,7 +44,7 @@ impl Api {
         definition: &Definition,
         archive: Option<Vec<u8>>,
     ) -> anyhow::Result<FunctionView> {
-        definition.validate().map_err(crate::roles::usage)?;
+        definition.validate().map_err(crate::exit::usage)?;
         if let Some(archive) = archive {
             let role = definition.role.iter().map(|role| ("role", role));
             let query = form_urlencoded::Serializer::new(String::new())

@@ -9,8 +9,8 @@ use hyper::{Method, StatusCode};
 use super::api::Api;
 use super::settings::{Settings, seconds};
 use crate::context::Context;
+use crate::exit::usage;
 use crate::output::{self, Format};
-use crate::roles::usage;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

@@ -10,7 +10,7 @@ use hyper::Request;
 
 use super::Named;
 use super::api::Api;
-use crate::roles::usage;
+use crate::exit::usage;
 use crate::rpc::Peer;
 use crate::{http, output};
 

@@ -124,7 +124,7 @@ pub(super) async fn run(ctx: &Context, args: Run) -> anyhow::Result<ExitCode> {
     };
     let cluster = ClusterSubmission {
         cluster: None,
-        owner: crate::roles::user(),
+        owner: allotment_operator::host::user(),
         batch_name: args.name,
         template,
         tables: Vec::new(),

@@ -10,8 +10,8 @@ use anyhow::Context as _;
 use super::apps::{self, Apps};
 use super::installation;
 use crate::context::Context;
+use crate::exit::usage;
 use crate::output;
-use crate::roles::usage;
 
 pub(super) async fn save(ctx: &Context, file: &Path) -> anyhow::Result<()> {
     let installation = installation(ctx).await?;

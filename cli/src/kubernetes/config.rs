@@ -10,8 +10,8 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::context::Context;
+use crate::exit::usage;
 use crate::files::temporary_beside;
-use crate::roles::usage;
 use crate::rpc::Peer;
 use crate::{discover, files, http, output};
 
@@ -40,7 +40,7 @@ impl Target {
             None => {
                 let home = std::env::home_dir()
                     .ok_or_else(|| usage("HOME is not set; pass --kubeconfig"))?;
-                crate::roles::make_folder(&home.join(".kube"))?;
+                allotment_operator::host::make_folder(&home.join(".kube"))?;
                 home.join(".kube/config")
             }
         };

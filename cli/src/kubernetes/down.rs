@@ -11,8 +11,9 @@ use allotment_proto::allot::{
 use super::apps::{self, Apps};
 use super::installation;
 use crate::context::Context;
+use crate::exit::usage;
 use crate::output;
-use crate::roles::{duration, usage};
+use crate::roles::duration;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -88,7 +89,7 @@ pub(super) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<()> {
 
 /// Without their objects, nothing would ever free the claims' volumes.
 async fn check_no_volumes(ctx: &Context) -> anyhow::Result<()> {
-    let agents = crate::node::agents(ctx).await?;
+    let agents = allotment_operator::node::agents(ctx).await?;
     let disks = agents.iter().flat_map(|agent| &agent.total.scalars);
     match disks.filter(|disk| disk.lot().contains("pvc-")).count() {
         0 => Ok(()),

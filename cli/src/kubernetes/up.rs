@@ -7,6 +7,8 @@ use allotment_kubernetes::NAME;
 use allotment_kubernetes::plane::{
     self, GUARANTEE, Installation, Keys, N_PORTS, PROGRAMS, Plane, Programs,
 };
+use allotment_operator::host::hostname;
+use allotment_operator::{access, secret};
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{AgentView, MakeToken, ScalarView, SetQuotaRequest};
 use allotment_security::Credentials;
@@ -14,10 +16,10 @@ use ipnet::Ipv4Net;
 
 use super::apps::Apps;
 use super::{INSTALLATION, config, find_installation};
-use crate::access::{self, secret};
 use crate::context::Context;
+use crate::exit::usage;
 use crate::output;
-use crate::roles::{duration, hostname, usage};
+use crate::roles::duration;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -174,7 +176,7 @@ async fn choose_agent(
     named: Option<&str>,
     before: Option<&Plane>,
 ) -> anyhow::Result<AgentView> {
-    let agents = crate::node::agents(ctx).await?;
+    let agents = allotment_operator::node::agents(ctx).await?;
     let is_named =
         |agent: &AgentView| named.is_none_or(|name| name == agent.id || name == agent.hostname);
     if let Some(kept) = agents
@@ -219,7 +221,7 @@ async fn choose_agent(
 
 /// Keeps room for the control plane on a full cluster. A larger guarantee stays.
 async fn guarantee(ctx: &Context) -> anyhow::Result<()> {
-    let mut roles = crate::role::roles(ctx).await?.into_iter();
+    let mut roles = allotment_operator::role::roles(ctx).await?.into_iter();
     let role = roles.find(|role| role.name == NAME).unwrap_or_default();
     let mut guarantees = role.guarantees;
     for (name, value) in [("cpus", GUARANTEE.0), ("mem", GUARANTEE.1)] {

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 use tokio::sync::mpsc;
 
-use crate::roles::usage;
+use crate::exit::usage;
 
 /// What takes the inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use allotment_pools::core::Spec;
 
-use crate::roles::{duration, usage};
+use crate::exit::usage;
+use crate::roles::duration;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

@@ -23,10 +23,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_agent::RunError;
+use allotment_operator::host::{hostname, state_folder, user};
 use allotment_security::SiteCertificate;
 use anyhow::Context as _;
 
-use crate::exit::Failure;
+use crate::exit::usage;
 use crate::{output, signals};
 
 /// Flags of every role.
@@ -221,52 +222,12 @@ fn set<T>(setting: &mut T, flag: Option<T>) {
     }
 }
 
-/// Settings that contradict each other are wrong usage, not a failure.
-pub(crate) fn usage(error: impl fmt::Display) -> anyhow::Error {
-    Failure::Usage(error.to_string()).into()
-}
-
-/// Where programs keep what lasts and is no setting (XDG base directory specification).
-pub(crate) fn state_folder(role: &str) -> anyhow::Result<PathBuf> {
-    let absolute = |name| {
-        std::env::var_os(name)
-            .map(PathBuf::from)
-            .filter(|path| path.is_absolute())
-    };
-    let state = absolute("XDG_STATE_HOME")
-        .or_else(|| Some(absolute("HOME")?.join(".local/state")))
-        .ok_or_else(|| usage("HOME is not set; choose a directory with --data"))?;
-    Ok(state.join("allot").join(role))
-}
-
-/// The name of the user who runs this process; the number when there is no name.
-pub(crate) fn user() -> String {
-    allotment_security::accounts::current_user()
-}
-
 /// Where others reach what listens on every interface: by this machine's name. `None`: at the
 /// address that it listens on.
 pub(crate) fn by_name(ip: IpAddr, port: u16) -> Option<String> {
     // The system picks a port only later.
     let named = ip.is_unspecified() && port != 0;
     named.then(|| format!("http://{}:{port}", hostname()))
-}
-
-/// The name of this machine.
-pub(crate) fn hostname() -> String {
-    let name = nix::unistd::gethostname().ok();
-    name.and_then(|name| name.into_string().ok())
-        .unwrap_or_else(|| "localhost".to_owned())
-}
-
-/// Makes a folder with its parents.
-pub(crate) fn make_folder(folder: &std::path::Path) -> anyhow::Result<()> {
-    std::fs::create_dir_all(folder).with_context(|| {
-        format!(
-            "cannot create the directory {}; choose a writable one",
-            folder.display()
-        )
-    })
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ async fn caller(ctx: &Context) -> Option<Caller> {
 /// The role `*` and the local account. Where those are not allowed, the user's first role and the
 /// account of their name in the cluster.
 pub(super) async fn role_and_account(ctx: &Context) -> (Role, String) {
-    let local = crate::roles::user();
+    let local = allotment_operator::host::user();
     let Some(caller) = caller(ctx).await else {
         return (Role::star(), local);
     };

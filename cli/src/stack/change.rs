@@ -37,7 +37,7 @@ async fn locked(
     let who = identity
         .caller
         .name()
-        .map_or_else(crate::roles::user, str::to_owned);
+        .map_or_else(allotment_operator::host::user, str::to_owned);
     let lease = tokio::select! {
         lease = Lease::acquire(session::store(ctx)?, name, &who) => lease?,
         () = &mut interrupted => return Err(anyhow!("interrupted; nothing was changed")),

@@ -37,7 +37,7 @@ fn clusters(
     directory: &Path,
     first: u32,
 ) -> anyhow::Result<(Vec<ClusterSubmission>, Vec<String>)> {
-    let (job, owner) = (Job::deserialize(spec)?, crate::roles::user());
+    let (job, owner) = (Job::deserialize(spec)?, allotment_operator::host::user());
     if let Some(text) = &job.submit {
         let machine = Machine::new(directory.to_owned(), jiff::Timestamp::now());
         let read = submit::expand(text, name, &owner, first, &machine)

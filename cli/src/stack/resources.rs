@@ -6,6 +6,7 @@ use allotment_framework_sdk::runtime::Report;
 use allotment_functions::archive;
 use allotment_functions::definition::FunctionView;
 use allotment_functions::s3::Bucket;
+use allotment_operator::access;
 use allotment_pools::core::view::PoolView;
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{
@@ -22,7 +23,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::session::Session;
-use crate::access::{self, team};
+use crate::access::team;
 use crate::http::{self, Reply};
 use crate::rpc::Peer;
 use crate::{discover, output};
@@ -119,7 +120,7 @@ impl Session<'_> {
                     .collect()
             }
             Kind::Team => {
-                let teams = team::teams_of(&access::list(self.ctx).await?).into_iter();
+                let teams = access::teams_of(&access::list(self.ctx).await?).into_iter();
                 teams
                     .map(|it| {
                         (
@@ -134,7 +135,7 @@ impl Session<'_> {
             Kind::Quota => {
                 let amounts =
                     |all: Vec<ScalarView>| all.into_iter().map(|it| (it.name, it.value)).collect();
-                let roles = crate::role::roles(self.ctx).await?.into_iter();
+                let roles = allotment_operator::role::roles(self.ctx).await?.into_iter();
                 let quotas = roles.map(|it| {
                     (
                         it.name,
@@ -359,7 +360,7 @@ impl Session<'_> {
                     "user {user} is new; `allot token add user {user}` prints a login token"
                 ));
             }
-            let present = team::teams_of(&access)
+            let present = access::teams_of(&access)
                 .into_iter()
                 .filter(|it| it.name == name)
                 .flat_map(|it| it.members);
@@ -466,7 +467,7 @@ impl Session<'_> {
                 let pool = key
                     .strip_prefix(placeholder::POOL)
                     .map(|name| format!("allot.pool:{name}"));
-                let agents = crate::node::agents(self.ctx)
+                let agents = allotment_operator::node::agents(self.ctx)
                     .await?
                     .into_iter()
                     .filter(|it| it.state == "registered");

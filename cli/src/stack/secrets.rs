@@ -56,7 +56,7 @@ pub(super) async fn store(
             .get(Placeholder::Secret(id))
             .filter(|_| !values.stored.contains(id))
         {
-            crate::access::secret::set(ctx, format!("{path}/{id}"), value.into()).await?;
+            allotment_operator::secret::set(ctx, format!("{path}/{id}"), value.into()).await?;
             values.stored.insert(id.to_owned());
         }
     }

@@ -15,7 +15,7 @@ use super::node::{Chunks, Node};
 use super::{Selector, report};
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::roles::usage;
+use crate::exit::usage;
 use crate::{files, output};
 
 const CHUNK_LEN: u64 = 256 << 10;

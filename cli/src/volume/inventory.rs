@@ -16,8 +16,8 @@ use super::Selector;
 use super::node::Node;
 use crate::context::Context;
 use crate::exit::Failure;
+use crate::exit::usage;
 use crate::http;
-use crate::roles::usage;
 use crate::rpc::Peer;
 use crate::why::frameworks::{self, Serving};
 
@@ -175,7 +175,7 @@ impl Inventory {
         measure: bool,
     ) -> anyhow::Result<Self> {
         let is_wanted = |agent: &str| only.is_none_or(|only| only == agent);
-        let mut agents = crate::node::agents(ctx).await?;
+        let mut agents = allotment_operator::node::agents(ctx).await?;
         agents.retain(|agent| is_wanted(&agent.id));
         // Agents come first: a framework stores its claim before it creates a volume, so a new
         // volume never looks like an orphan.

@@ -10,7 +10,7 @@ use super::inventory::{Inventory, Kind, State, Volume};
 use super::node::Node;
 use super::{Selector, report};
 use crate::context::Context;
-use crate::roles::usage;
+use crate::exit::usage;
 
 fn ids<'a>(volumes: &[&'a Volume]) -> Vec<&'a str> {
     volumes.iter().map(|it| it.id.as_str()).collect()

@@ -13,7 +13,7 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use serde::de::DeserializeOwned;
 
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::rpc::{ANSWER_TIMEOUT, Peer};
 
 /// The largest answer that is read into memory: a listing of 100,000 jobs fits.
@@ -24,18 +24,18 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An answer, read whole.
 #[derive(Debug, Clone)]
-pub(crate) struct Reply {
+pub struct Reply {
     /// Its status.
-    pub(crate) status: StatusCode,
+    pub status: StatusCode,
     /// Its body.
-    pub(crate) body: Bytes,
+    pub body: Bytes,
     /// The deployment that it began: header `Marathon-Deployment-Id`.
-    pub(crate) deployment: Option<String>,
+    pub deployment: Option<String>,
 }
 
 impl Reply {
     /// The body as JSON.
-    pub(crate) fn json<T: DeserializeOwned>(&self) -> anyhow::Result<T> {
+    pub fn json<T: DeserializeOwned>(&self) -> anyhow::Result<T> {
         serde_json::from_slice(&self.body).with_context(|| {
             format!(
                 "this version of allot cannot parse the response (HTTP {})",
@@ -46,7 +46,7 @@ impl Reply {
 
     /// The reply itself when its status is 2xx, else an error that carries the server's own
     /// sentence: 404 is "no such thing" (exit 3), other 4xx are wrong input (exit 2), 5xx failed.
-    pub(crate) fn ok(self) -> anyhow::Result<Self> {
+    pub fn ok(self) -> anyhow::Result<Self> {
         if self.status.is_success() {
             return Ok(self);
         }
@@ -90,7 +90,7 @@ impl Reply {
 }
 
 /// Asks and reads the whole answer, whatever its status. `url` is absolute.
-pub(crate) async fn request(
+pub async fn request(
     peer: Peer,
     method: Method,
     url: &str,
@@ -100,7 +100,7 @@ pub(crate) async fn request(
 }
 
 /// Reads the whole response from `url`.
-pub(crate) async fn read(response: Response<Incoming>, url: &str) -> anyhow::Result<Reply> {
+pub async fn read(response: Response<Incoming>, url: &str) -> anyhow::Result<Reply> {
     let status = response.status();
     let deployment = response.headers().get("marathon-deployment-id");
     let deployment = deployment.and_then(|id| Some(id.to_str().ok()?.to_owned()));
@@ -117,7 +117,7 @@ pub(crate) async fn read(response: Response<Incoming>, url: &str) -> anyhow::Res
 }
 
 /// Asks and hands over the answer as it comes in, for streams. A body is sent as JSON.
-pub(crate) async fn open(
+pub async fn open(
     peer: Peer,
     method: Method,
     url: &str,
@@ -134,7 +134,7 @@ pub(crate) async fn open(
 }
 
 /// As [`open`], with the method and headers of `request`, and a time limit for the response.
-pub(crate) async fn send(
+pub async fn send(
     peer: Peer,
     request: http::request::Builder,
     url: &str,

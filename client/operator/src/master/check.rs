@@ -4,14 +4,14 @@ use allotment_proto::allot::{MasterStatus, MasterView};
 
 /// What to print, and whether all is well.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Verdict {
-    pub(crate) lines: Vec<String>,
-    pub(crate) healthy: bool,
-    pub(crate) has_quorum: bool,
+pub struct Verdict {
+    pub lines: Vec<String>,
+    pub healthy: bool,
+    pub has_quorum: bool,
     /// Every master responds and follows the leader.
-    pub(crate) is_whole: bool,
+    pub is_whole: bool,
     /// How many agents and frameworks have a certificate of a retired CA.
-    pub(crate) locked_out: u32,
+    pub locked_out: u32,
 }
 
 fn many(n: usize, what: &str) -> String {
@@ -46,7 +46,7 @@ fn stranger(first: &MasterStatus, master: &MasterView, status: &MasterStatus) ->
 }
 
 /// From one master that answered, and what each of its members answered.
-pub(crate) fn verdict(
+pub fn verdict(
     first: &MasterStatus,
     answers: &[(MasterView, Result<MasterStatus, String>)],
 ) -> Verdict {

@@ -21,17 +21,17 @@ use tonic::codegen::{Service, StdError};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::master::agree;
-use crate::{clock, output, rpc};
+use crate::{clock, rpc};
 
 /// How long a call is repeated: many elections, or the restart of a single master.
-pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+pub const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A channel for calls with a single request message.
 #[derive(Debug, Clone)]
-pub(crate) struct Leader {
+pub struct Leader {
     masters: Arc<[String]>,
     channel: Arc<Mutex<Channel>>,
 }
@@ -48,7 +48,7 @@ impl Leader {
     ///
     /// # Errors
     /// No master leads, or the masters belong to different clusters.
-    pub(crate) async fn find(masters: &[String]) -> Result<Self, Failure> {
+    pub async fn find(masters: &[String], note: fn(&str)) -> Result<Self, Failure> {
         let (found, agreed) = tokio::join!(rpc::find_leader(masters), agree(masters));
         agreed?;
         let found = found?;
@@ -60,7 +60,7 @@ impl Leader {
             // The connection was made with the old certificate, which may have expired.
             Ok(true) => rpc::leader(masters).await?,
             Err(reason) => {
-                output::note(&format!("your credentials cannot be renewed: {reason}"));
+                note(&format!("your credentials cannot be renewed: {reason}"));
                 found.channel
             }
         };

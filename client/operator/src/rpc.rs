@@ -8,14 +8,14 @@ use allotment_client::{Found, NoAnswer, Seeker};
 use allotment_security::{Credentials, Kind};
 use tonic::transport::Channel;
 
-use crate::exit::Failure;
+use crate::failure::Failure;
 
 /// Long enough for a busy master far away, short enough for a person to wait.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A peer that accepts a call and then says nothing is as good as gone. Streams go on for as long
 /// as they like once they have begun.
-pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the channel's timeout answers in the peer's place.
 const TIMED_OUT: &str = "Timeout expired";
@@ -25,7 +25,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// Whom a command tried to reach, for the sentence when nobody answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Peer {
+pub enum Peer {
     Master,
     Agent,
     Services,
@@ -40,7 +40,7 @@ pub(crate) enum Peer {
 
 impl Peer {
     /// What it shows that it is, where there are certificates.
-    pub(crate) const fn kind(self) -> Kind {
+    pub const fn kind(self) -> Kind {
         match self {
             Self::Master => Kind::Master,
             Self::Agent => Kind::Agent,
@@ -55,7 +55,7 @@ impl Peer {
     }
 
     /// The sentence when nobody answers at `url`.
-    pub(crate) fn unreachable(self, url: &str, cause: &str) -> Failure {
+    pub fn unreachable(self, url: &str, cause: &str) -> Failure {
         let (who, advice) = self.described();
         Failure::Unreachable(format!("cannot reach {who} at {url}: {cause}; {advice}"))
     }
@@ -107,12 +107,12 @@ impl Peer {
 ///
 /// # Errors
 /// [`Failure::Usage`] when `url` is none, [`Failure::Unreachable`] when nobody answers.
-pub(crate) async fn connect(peer: Peer, url: &str) -> Result<Channel, Failure> {
+pub async fn connect(peer: Peer, url: &str) -> Result<Channel, Failure> {
     connect_with_timeout(peer, url, ANSWER_TIMEOUT).await
 }
 
 /// As [`connect`], with a time limit for each response.
-pub(crate) async fn connect_with_timeout(
+pub async fn connect_with_timeout(
     peer: Peer,
     url: &str,
     limit: Duration,
@@ -136,7 +136,8 @@ pub(crate) async fn connect_with_timeout(
 }
 
 /// A person who looks for the leader, and names the masters to follow.
-pub(crate) struct Person;
+#[derive(Debug)]
+pub struct Person;
 
 impl Seeker for Person {
     type Error = Failure;
@@ -166,7 +167,7 @@ impl Seeker for Person {
 ///
 /// # Errors
 /// [`Failure::Usage`] when an address is none, [`Failure::Unreachable`] when nobody leads.
-pub(crate) async fn leader(masters: &[String]) -> Result<Channel, Failure> {
+pub async fn leader(masters: &[String]) -> Result<Channel, Failure> {
     Ok(find_leader(masters).await?.channel)
 }
 
@@ -174,7 +175,7 @@ pub(crate) async fn leader(masters: &[String]) -> Result<Channel, Failure> {
 ///
 /// # Errors
 /// As [`leader`].
-pub(crate) async fn find_leader(masters: &[String]) -> Result<Found, Failure> {
+pub async fn find_leader(masters: &[String]) -> Result<Found, Failure> {
     let mut failures = Vec::new();
     for master in masters {
         match search::find(&mut Person, master).await {
@@ -208,7 +209,7 @@ fn all_of(mut failures: Vec<Failure>) -> Failure {
 }
 
 /// What a refused call means for the user.
-pub(crate) fn refused(peer: Peer, url: &str, status: &tonic::Status) -> anyhow::Error {
+pub fn refused(peer: Peer, url: &str, status: &tonic::Status) -> anyhow::Error {
     let message = status.message().to_owned();
     match status.code() {
         tonic::Code::NotFound => Failure::NotFound(message).into(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use allotment_client::leader::clusters;
 
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::rpc::Person;
 
 /// Masters that are there answer in milliseconds. One that is not belongs to nobody, and costs a
@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// [`Failure::Usage`]: who belongs where.
-pub(crate) async fn agree(masters: &[String]) -> Result<(), Failure> {
+pub async fn agree(masters: &[String]) -> Result<(), Failure> {
     if masters.len() < 2 {
         return Ok(());
     }

@@ -14,8 +14,8 @@ use allotment_proto::allot::{FrameworkView, ListFrameworksRequest};
 use tokio::net::TcpStream;
 
 use crate::clock;
-use crate::context::{Context, base_url};
-use crate::exit::Failure;
+use crate::cluster::{ClusterClient, base_url};
+use crate::failure::Failure;
 use crate::leader::{Leader, RETRY_TIMEOUT};
 use crate::rpc::Peer;
 
@@ -45,8 +45,8 @@ enum Known {
 /// # Errors
 /// [`Failure::Unreachable`] when it is known, but is not there any more, or when the masters that
 /// were named do not answer or do not know it.
-pub(crate) async fn framework(
-    ctx: &Context,
+pub async fn framework(
+    ctx: &ClusterClient,
     peer: Peer,
     name: &str,
     port: u16,
@@ -68,7 +68,7 @@ pub(crate) async fn framework(
 /// Where the masters know the framework to be; waits a while for one that is about to come back.
 async fn find(
     operator: &mut OperatorClient<Leader>,
-    ctx: &Context,
+    ctx: &ClusterClient,
     peer: Peer,
     name: &str,
 ) -> Result<String, Failure> {

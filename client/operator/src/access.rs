@@ -1,0 +1,51 @@
+//! Reads and changes principals, permissions and teams.
+
+use allotment_proto::allot::access_client::AccessClient;
+use allotment_proto::allot::change_access_request::Change;
+use allotment_proto::allot::{
+    AccessView, ChangeAccessRequest, ChangeAccessResponse, ListAccessRequest,
+};
+use allotment_security::teams;
+use serde::Serialize;
+
+use crate::ClusterClient;
+use crate::leader::Leader;
+
+pub async fn client(ctx: &ClusterClient) -> anyhow::Result<AccessClient<Leader>> {
+    Ok(AccessClient::new(ctx.leader().await?))
+}
+
+pub async fn list(ctx: &ClusterClient) -> anyhow::Result<AccessView> {
+    let answer = client(ctx).await?.list(ListAccessRequest {}).await;
+    Ok(answer.map_err(|status| ctx.refused(&status))?.into_inner())
+}
+
+pub async fn change(ctx: &ClusterClient, change: Change) -> anyhow::Result<ChangeAccessResponse> {
+    let change = Some(change);
+    let answer = client(ctx)
+        .await?
+        .change(ChangeAccessRequest { change })
+        .await;
+    Ok(answer.map_err(|status| ctx.refused(&status))?.into_inner())
+}
+
+#[derive(Debug, Serialize)]
+pub struct Team {
+    pub name: String,
+    pub unix_user: String,
+    pub members: Vec<String>,
+}
+
+pub fn teams_of(access: &AccessView) -> Vec<Team> {
+    let team = |name: &String| {
+        let rights = teams::grants(name).map(|grant| grant.to_string());
+        let principals = access.principals.iter();
+        let members = principals.filter(|p| rights.iter().all(|right| p.rights.contains(right)));
+        Team {
+            name: name.clone(),
+            unix_user: teams::account(name),
+            members: members.map(|member| member.name.clone()).collect(),
+        }
+    };
+    access.teams.iter().map(team).collect()
+}

@@ -1,0 +1,112 @@
+//! The addresses of one cluster, and connections to its leader.
+
+use allotment_proto::allot::masters_client::MastersClient;
+use allotment_proto::allot::operator_client::OperatorClient;
+
+use crate::discover;
+use crate::failure::Failure;
+use crate::leader::Leader;
+use crate::rpc::{self, Peer};
+
+/// Reaches one cluster with the credentials of this process. It holds no connection.
+#[derive(Debug, Clone)]
+pub struct ClusterClient {
+    /// The masters' addresses, `http://host:port` without a slash at the end, with commas between.
+    pub master: String,
+    /// The same as a list.
+    pub masters: Vec<String>,
+    /// Somebody named them: then nothing may happen to another cluster.
+    pub is_named: bool,
+    /// The address of the services framework, which replaces discovery.
+    pub services: Option<String>,
+    /// The address of the batch framework, which replaces discovery.
+    pub batch: Option<String>,
+    /// Receives warnings and progress notes for the user.
+    pub on_note: fn(&str),
+}
+
+impl ClusterClient {
+    /// Shows a note to the user.
+    pub fn note(&self, text: &str) {
+        (self.on_note)(text);
+    }
+
+    /// Where the services framework serves, without a slash at the end.
+    ///
+    /// # Errors
+    /// [`Failure::Unreachable`] when it served where the master says, and does not any more, or when
+    /// the masters that were named do not know it.
+    pub async fn services_url(&self) -> Result<String, Failure> {
+        match &self.services {
+            Some(url) => Ok(url.clone()),
+            None => discover::framework(self, Peer::Services, "services", 8080).await,
+        }
+    }
+
+    /// Where the batch framework serves, without a slash at the end.
+    ///
+    /// # Errors
+    /// As [`Self::services_url`].
+    pub async fn batch_url(&self) -> Result<String, Failure> {
+        match &self.batch {
+            Some(url) => Ok(url.clone()),
+            None => discover::framework(self, Peer::Batch, "batch", 9618).await,
+        }
+    }
+
+    /// A client of the master's operator API.
+    pub async fn operator(&self) -> anyhow::Result<OperatorClient<Leader>> {
+        Ok(self.find_operator().await?)
+    }
+
+    /// The same, for those who must tell why there is none.
+    pub async fn find_operator(&self) -> Result<OperatorClient<Leader>, Failure> {
+        let operator = OperatorClient::new(self.leader().await?);
+        Ok(operator.max_decoding_message_size(allotment_proto::ANSWER_LEN_MAX))
+    }
+
+    /// A client of the leading master's membership API.
+    pub async fn leading_master(&self) -> anyhow::Result<MastersClient<Leader>> {
+        Ok(MastersClient::new(self.leader().await?))
+    }
+
+    /// A connection to the leader of the one cluster that all masters belong to.
+    pub async fn leader(&self) -> Result<Leader, Failure> {
+        Leader::find(&self.masters, self.on_note).await
+    }
+
+    /// What a call that the master refused means for the user.
+    pub fn refused(&self, status: &tonic::Status) -> anyhow::Error {
+        rpc::refused(Peer::Master, &self.master, status)
+    }
+}
+
+/// `host:port`, `http://host:port/` and `http://host:port` are one address, and so is `https://`:
+/// whoever has credentials speaks TLS.
+pub fn base_url(given: &str) -> String {
+    let trimmed = given.trim_end_matches('/');
+    if let Some(place) = trimmed.strip_prefix("https://") {
+        format!("http://{place}")
+    } else if trimmed.contains("://") {
+        trimmed.to_owned()
+    } else {
+        format!("http://{trimmed}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::base_url;
+
+    #[test]
+    fn an_address_may_come_without_scheme_or_with_a_slash() {
+        for given in [
+            "10.0.0.1:5050",
+            "http://10.0.0.1:5050/",
+            "http://10.0.0.1:5050",
+            "https://10.0.0.1:5050/",
+        ] {
+            assert_eq!(base_url(given), "http://10.0.0.1:5050");
+        }
+    }
+}

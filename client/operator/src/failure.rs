@@ -1,0 +1,42 @@
+//! The errors that a caller can tell from others. `allot` has an exit code for each.
+
+use std::fmt;
+
+/// Errors that have an exit code of their own; every other error exits with 1.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    /// A flag, an argument or an input file is wrong and nothing was done.
+    #[error("{0}")]
+    Usage(String),
+    /// What was named does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// Nobody answers; the text has the address, the cause and what to do.
+    #[error("{0}")]
+    Unreachable(String),
+}
+
+impl Failure {
+    /// The exit code.
+    pub const fn code(&self) -> u8 {
+        match self {
+            Self::Usage(_) => 2,
+            Self::NotFound(_) => 3,
+            Self::Unreachable(_) => 4,
+        }
+    }
+}
+
+/// Settings that contradict each other are wrong usage, not a failure.
+pub fn usage(error: impl fmt::Display) -> anyhow::Error {
+    Failure::Usage(error.to_string()).into()
+}
+
+/// Whether it means that nobody reads what we print.
+pub fn is_closed_pipe(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| {
+        cause
+            .downcast_ref::<std::io::Error>()
+            .is_some_and(|io| io.kind() == std::io::ErrorKind::BrokenPipe)
+    })
+}

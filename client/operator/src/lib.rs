@@ -1,0 +1,30 @@
+//! The operator's client: how commands reach the masters and frameworks of a cluster.
+//!
+//! - [`ClusterClient`]: the cluster's addresses. [`discover`]: the address of a framework.
+//! - [`rpc`], [`http`]: requests and their errors. [`leader`]: retries across a change of leader.
+//! - [`failure`]: the errors that have their own exit code.
+//! - [`access`], [`framework`], [`master`], [`network`], [`node`], [`role`], [`secret`], [`task`]:
+//!   the calls that several commands share. [`view`]: helpers for their results.
+//! - [`host`], [`clock`]: the local machine.
+//!
+//! This crate parses no arguments and prints nothing. Its API is internal to the workspace.
+
+pub mod access;
+pub mod clock;
+mod cluster;
+pub mod discover;
+pub mod failure;
+pub mod framework;
+pub mod host;
+pub mod http;
+pub mod leader;
+pub mod master;
+pub mod network;
+pub mod node;
+pub mod role;
+pub mod rpc;
+pub mod secret;
+pub mod task;
+pub mod view;
+
+pub use cluster::{ClusterClient, base_url};

@@ -1,0 +1,75 @@
+//! The status of the masters. `agree` checks that they form one cluster, and [`check`] judges its health.
+
+mod agree;
+pub mod check;
+
+use std::time::Duration;
+
+use allotment_client::members;
+use allotment_proto::allot::masters_client::MastersClient;
+use allotment_proto::allot::{GetMasterStatusRequest, MasterStatus, MasterView};
+
+pub use self::agree::agree;
+use crate::failure::Failure;
+use crate::rpc::{self, Peer};
+use crate::{ClusterClient, base_url};
+
+pub async fn masters(ctx: &ClusterClient) -> anyhow::Result<Vec<MasterView>> {
+    let mut client = ctx.leading_master().await?;
+    let answer = client.get_status(GetMasterStatusRequest {}).await;
+    let status = answer.map_err(|status| ctx.refused(&status))?;
+    Ok(status.into_inner().masters)
+}
+
+/// A master that takes longer is of no use to the others either.
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub async fn status_of(url: &str) -> Result<MasterStatus, String> {
+    let asked = async {
+        let channel = rpc::connect(Peer::Master, url)
+            .await
+            .map_err(|failure| failure.to_string())?;
+        let mut client = MastersClient::new(channel);
+        let answer = client.get_status(GetMasterStatusRequest {}).await;
+        answer
+            .map(tonic::Response::into_inner)
+            .map_err(|status| status.message().to_owned())
+    };
+    let asked = tokio::time::timeout(STATUS_TIMEOUT, asked).await;
+    asked.unwrap_or_else(|_| Err(format!("no response within {} s", STATUS_TIMEOUT.as_secs())))
+}
+
+/// Each member of a cluster, with its status or why it has none.
+pub type Answers = Vec<(MasterView, Result<MasterStatus, String>)>;
+
+/// The status of the first master that responds, and of every master that it lists.
+///
+/// # Errors
+/// No master responds, or they belong to different clusters.
+pub async fn statuses(ctx: &ClusterClient) -> Result<(MasterStatus, Answers), Failure> {
+    agree(&ctx.masters).await?;
+    let mut found = Err(Failure::Usage("no master is specified".to_owned()));
+    for master in &ctx.masters {
+        found = status_of(master).await.map_err(Failure::Unreachable);
+        if found.is_ok() {
+            break;
+        }
+    }
+    if found.is_err()
+        && let Some(known) = ctx.masters.iter().find_map(|m| members::of(m))
+    {
+        for master in known.masters() {
+            let status = status_of(&base_url(master)).await.ok();
+            if let Some(status) = status.filter(|status| known.is_cluster(&status.cluster_id)) {
+                found = Ok(status);
+                break;
+            }
+        }
+    }
+    let first = found?;
+    let mut answers = Vec::new();
+    for master in &first.masters {
+        answers.push((master.clone(), status_of(&base_url(&master.address)).await));
+    }
+    Ok((first, answers))
+}
