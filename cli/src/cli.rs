@@ -6,11 +6,12 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures_util::FutureExt as _;
 
+use crate::components::shipped;
 use crate::context::{self, COMMON, Connection, Context};
 use crate::{
-    access, app, completions, condor, demo, doctor, events, framework, frameworks, function, help,
-    image, job, kubernetes, local, manual, map, network, node, output, pool, role, roles, run,
-    serve, setup, sim, stack, store, task, top, usage, volume, why,
+    access, app, completions, components, condor, demo, doctor, events, framework, function, help,
+    image, job, kubernetes, local, manual, map, network, node, output, pool, role, run, serve,
+    setup, sim, stack, store, task, top, usage, volume, why,
 };
 
 /// The release, the commit if it is known, and the build profile.
@@ -47,13 +48,13 @@ enum Command {
     /// Run a master, or manage the cluster's masters
     ///
     /// Example: `allot master --bootstrap --data /var/lib/allot/master`
-    Master(Box<roles::master::Args>),
+    Master(Box<components::master::Args>),
     /// Run an agent, which executes tasks in containers
     ///
     /// Example: `allot agent --master http://master1:5050 --resources 'cpus:4;mem:16g'`
-    Agent(Box<roles::agent::Args>),
+    Agent(Box<components::agent::Args>),
     #[command(flatten)]
-    Shipped(frameworks::Invocation),
+    Shipped(shipped::Invocation),
     /// Run a complete local cluster in one process
     ///
     /// Example: `allot local --agents 3`
@@ -96,7 +97,7 @@ enum Command {
     Store(store::Args),
     /// Inspect, attach to and kill the tasks of any framework
     Task(task::Args),
-    /// Manage roles, weights, quotas and preemption
+    /// Manage components, weights, quotas and preemption
     Role(role::Args),
     /// Open an interactive view of the cluster, with task logs and shells
     Top,
@@ -262,8 +263,8 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     };
     // In boxes: else all commands become one function, which takes long to optimise.
     let command = match cli.command {
-        Command::Master(args) => roles::master::run(&ctx, *args).boxed_local(),
-        Command::Agent(args) => roles::agent::run(&ctx, *args).boxed_local(),
+        Command::Master(args) => components::master::run(&ctx, *args).boxed_local(),
+        Command::Agent(args) => components::agent::run(&ctx, *args).boxed_local(),
         Command::Local(args) => local::run(args).boxed_local(),
         Command::Demo(args) => demo::run(args).boxed_local(),
         Command::Shipped(invocation) => invocation.run(&ctx).boxed_local(),

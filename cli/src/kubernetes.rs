@@ -16,10 +16,10 @@ use allotment_proto::allot::SecretPath;
 use allotment_proto::allot::secrets_client::SecretsClient;
 use anyhow::Context as _;
 
+use crate::components::framework::Flags;
+use crate::components::{self, Role};
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::roles::framework::Flags;
-use crate::roles::{self, Role};
 
 /// The secret with the settings and keys.
 const INSTALLATION: &str = "/kubernetes/installation";
@@ -126,7 +126,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
                     .await
                     .map(Role::Framework)
             };
-            return roles::serve(&common, config, start).await;
+            return components::serve(&common, config, start).await;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -10,9 +10,10 @@ use allotment_operator::host::make_folder;
 use allotment_types::{FaultDomain, Resources};
 use anyhow::Context as _;
 
-use crate::cluster::{AgentSettings, Cluster, Settings, machine, plan};
-use crate::roles::{self, Role};
-use crate::{frameworks, signals};
+use crate::components::cluster::{AgentSettings, Cluster, Settings, machine, plan};
+use crate::components::shipped;
+use crate::components::{self, Role};
+use crate::signals;
 
 /// Arguments of `allot local`.
 #[derive(Debug, clap::Args)]
@@ -29,7 +30,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 5050)]
     port: u16,
     #[command(flatten)]
-    ports: frameworks::Ports,
+    ports: shipped::Ports,
     /// Run the services framework in this role, whose reservations its apps may use
     /// [default: services; `*` if the framework already ran in `*`]
     #[arg(long, value_name = "ROLE")]
@@ -44,18 +45,18 @@ pub(crate) struct Args {
     #[arg(long, value_name = "RESOURCES", value_parser = allotment_agent::resources)]
     resources: Vec<Declared>,
     #[command(flatten)]
-    oversubscription: roles::oversubscription::OversubscriptionFlags,
+    oversubscription: components::oversubscription::OversubscriptionFlags,
     /// Set the fault domain; pass it once for all agents or once per agent. The master uses the
     /// first one [default: none]
     #[arg(long, value_name = "REGION/ZONE")]
     domain: Vec<FaultDomain>,
     /// Rescind an offer that a framework has not answered within this time [default: 5m]
-    #[arg(long, value_parser = roles::duration, value_name = "DURATION")]
+    #[arg(long, value_parser = components::duration, value_name = "DURATION")]
     offer_timeout: Option<Duration>,
     #[command(flatten)]
-    network: roles::network::MasterFlags,
+    network: components::network::MasterFlags,
     #[command(flatten)]
-    allocator: roles::allocator::Flags,
+    allocator: components::allocator::Flags,
 }
 
 /// Runs the cluster until SIGINT, SIGTERM or the death of a role.
@@ -67,7 +68,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut is_past_batch = false;
     let on_ready = |role: &Role| {
         if role.name() == "agent" && !std::mem::replace(&mut noted, true) {
-            roles::note_missing_isolators(role);
+            components::note_missing_isolators(role);
         }
         // Scripts may have read up to batch's line and closed their end.
         let announced = role
@@ -97,7 +98,7 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
     let folder = folder
         .canonicalize()
         .with_context(|| format!("cannot find the directory {}", folder.display()))?;
-    let frameworks = frameworks::SHIPPED.iter();
+    let frameworks = shipped::SHIPPED.iter();
     let frameworks =
         frameworks.map(|shipped| (shipped, args.ports.of(shipped.descriptor, args.port)));
     let n_agents = usize::from(args.agents);

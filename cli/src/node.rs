@@ -13,10 +13,10 @@ use allotment_proto::allot::{
 use allotment_proto::convert;
 use allotment_types::{Resources, Role};
 
+use crate::components::duration;
 use crate::context::Context;
 use crate::exit::usage;
 use crate::output::{self, Cell, Row, Watch};
-use crate::roles::duration;
 use crate::view;
 
 /// Arguments of `allot node`.

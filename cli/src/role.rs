@@ -1,5 +1,7 @@
 //! `allot role`: who shares the cluster, how it is shared at this moment, and how it should be.
 
+mod demand;
+
 use std::process::ExitCode;
 
 use allotment_operator::role::roles;
@@ -56,7 +58,7 @@ enum Command {
     /// Example: `allot role preemption off`
     Preemption {
         #[command(subcommand)]
-        change: Option<crate::demand::Preemption>,
+        change: Option<demand::Preemption>,
     },
     /// Manage the resource limits and guarantees of roles
     Quota {
@@ -140,8 +142,8 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             let set = answer.map_err(|status| ctx.refused(&status))?;
             show(ctx, &set.into_inner())?;
         }
-        Command::Demand { watch } => crate::demand::list(ctx, watch).await?,
-        Command::Preemption { change } => crate::demand::preemption(ctx, change).await?,
+        Command::Demand { watch } => demand::list(ctx, watch).await?,
+        Command::Preemption { change } => demand::preemption(ctx, change).await?,
         Command::Quota { command } => quota(ctx, command).await?,
     }
     Ok(ExitCode::SUCCESS)

@@ -87,7 +87,7 @@ pub(crate) struct Args {
 
     /// Declare that the command ends within this time, so that it avoids agents that leave sooner;
     /// it is not killed then [default: unknown]
-    #[arg(long, value_name = "DURATION", value_parser = crate::roles::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::components::duration)]
     run_time: Option<Duration>,
 
     /// Run in this role [default: `*`, or your first role if you may not use `*`]

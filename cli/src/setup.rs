@@ -22,10 +22,10 @@ use allotment_security::{Credentials, Invitation, Kind};
 use anyhow::Context as _;
 
 use self::environment::EnvironmentFile;
+use crate::components::shipped::SHIPPED;
 use crate::context::base_url;
 use crate::credentials::ADMIN;
 use crate::exit::Failure;
-use crate::frameworks::SHIPPED;
 use crate::{clock, credentials, output, rpc};
 
 /// What the units read.

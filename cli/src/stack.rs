@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use allotment_stacks::StackName;
 
+use crate::components::duration;
 use crate::context::Context;
 use crate::output::Watch;
-use crate::roles::duration;
 
 /// Arguments of `allot stack`.
 #[derive(Debug, clap::Args)]

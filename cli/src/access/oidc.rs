@@ -11,10 +11,10 @@ use allotment_security::site::certificates;
 use allotment_security::verify::fingerprint;
 
 use super::{change_and_tell, list};
+use crate::components::duration;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Cell, Row};
-use crate::roles::duration;
 use crate::{credentials, files};
 
 /// Arguments of `allot user trust`.

@@ -8,9 +8,9 @@ use allotment_proto::allot::{MakeToken, TokenView};
 use allotment_security::{Grant, Kind};
 
 use super::{change, change_and_tell, hand_over, list};
+use crate::components::duration;
 use crate::context::Context;
 use crate::output::{self, Cell, Row, Watch};
-use crate::roles::duration;
 
 /// Arguments of `allot token`.
 #[derive(Debug, clap::Args)]

@@ -12,10 +12,10 @@ use serde_json::{Map, Value, json};
 use super::api::{Api, app_path, path};
 use super::{network, note_warnings, report};
 use crate::amount;
+use crate::components::duration;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Format};
-use crate::roles::duration;
 
 /// After this many failed tasks, the command stops waiting.
 const FAILURES_MAX: usize = 3;

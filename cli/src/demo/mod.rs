@@ -27,10 +27,10 @@ use allotment_proto::allot::{AgentView, ListAgentsRequest};
 use allotment_types::{Fixed, Name, Ranges, Resources};
 use anyhow::Context as _;
 
-use crate::cluster::{AgentSettings, Cluster, Settings, ports};
+use crate::components::Role;
+use crate::components::cluster::{AgentSettings, Cluster, Settings, ports};
 use crate::context::{Connection, Context};
 use crate::output::Format;
-use crate::roles::Role;
 use crate::{output, signals};
 use screen::Screen;
 use story::Story;
@@ -129,13 +129,13 @@ fn settings(folder: PathBuf) -> anyhow::Result<Settings> {
             }
         });
     Ok(Settings {
-        allocator: crate::roles::allocator::Choice::default(),
+        allocator: crate::components::allocator::Choice::default(),
         domain: None,
         offer_timeout: None,
         network: allotment_master::NetworkConfig::default(),
         folder,
         master_port: 0,
-        frameworks: crate::frameworks::SHIPPED
+        frameworks: crate::components::shipped::SHIPPED
             .iter()
             .filter(|shipped| ["services", "batch"].contains(&shipped.descriptor.name))
             .map(|shipped| (shipped, vec![0]))

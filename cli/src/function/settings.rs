@@ -6,8 +6,8 @@ use allotment_functions::definition::{Code, Definition};
 use allotment_functions::{archive, detect};
 use allotment_types::{Fixed, Role};
 
+use crate::components::duration;
 use crate::exit::usage;
-use crate::roles::duration;
 use crate::{amount, output};
 
 #[derive(Debug, clap::Args)]

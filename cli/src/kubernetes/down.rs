@@ -10,10 +10,10 @@ use allotment_proto::allot::{
 
 use super::apps::{self, Apps};
 use super::installation;
+use crate::components::duration;
 use crate::context::Context;
 use crate::exit::usage;
 use crate::output;
-use crate::roles::duration;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

@@ -16,10 +16,10 @@ use ipnet::Ipv4Net;
 
 use super::apps::Apps;
 use super::{INSTALLATION, config, find_installation};
+use crate::components::duration;
 use crate::context::Context;
 use crate::exit::usage;
 use crate::output;
-use crate::roles::duration;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

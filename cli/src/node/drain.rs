@@ -6,9 +6,9 @@ use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::allot::{AgentView, GetAgentRequest, SetAgentRequest};
 use anyhow::bail;
 
+use crate::components::duration;
 use crate::context::Context;
 use crate::output;
-use crate::roles::duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

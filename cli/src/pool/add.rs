@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use allotment_pools::core::Spec;
 
+use crate::components::duration;
 use crate::exit::usage;
-use crate::roles::duration;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use anyhow::Context as _;
 
-use crate::frameworks::SHIPPED;
+use crate::components::shipped::SHIPPED;
 
 const HEADER: &str =
     "# Read by Allotment's systemd units. Run `systemctl restart` to apply changes.";

@@ -9,7 +9,7 @@ use hyper::Method;
 use super::{Named, ask, find, url};
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::{clock, output, roles};
+use crate::{clock, components, output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Long enough for a failover or a restart of the framework.
@@ -27,7 +27,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     named: Named,
     /// Stop waiting after this time, such as 90s or 2h [default: no limit]
-    #[arg(long, value_name = "DURATION", value_parser = roles::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = components::duration)]
     timeout: Option<Duration>,
 }
 

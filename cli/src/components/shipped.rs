@@ -10,10 +10,10 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 
-use crate::cluster::Settings;
+use crate::components::cluster::Settings;
+use crate::components::framework::Flags;
+use crate::components::{self, batch, functions, pools, services, spark};
 use crate::context::Context;
-use crate::roles::framework::Flags;
-use crate::roles::{self, batch, functions, pools, services, spark};
 
 /// In the order in which `allot local` starts them.
 pub(crate) static SHIPPED: [Shipped; 5] = [
@@ -111,8 +111,10 @@ impl Invocation {
         let descriptor = self.shipped.descriptor;
         let directory = allotment_operator::host::state_folder(descriptor.name)?;
         let (launch, common) = flags.launch(ctx, descriptor, directory).await?;
-        roles::serve(&common, launch, async |launch| {
-            (descriptor.start)(launch).await.map(roles::Role::Framework)
+        components::serve(&common, launch, async |launch| {
+            (descriptor.start)(launch)
+                .await
+                .map(components::Role::Framework)
         })
         .await
     }

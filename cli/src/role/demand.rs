@@ -9,12 +9,12 @@ use crate::output::{self, Cell, Row, Watch};
 
 /// A change of the preemption setting.
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Preemption {
+pub(super) enum Preemption {
     /// Lend unused guarantees to other roles, and reclaim them by killing tasks
     #[command(after_help = "Example:\n  allot role preemption on --after 10s")]
     On {
         /// Preempt tasks once a guaranteed task has waited this long
-        #[arg(long, value_parser = crate::roles::duration, default_value = "30s", value_name = "DURATION")]
+        #[arg(long, value_parser = crate::components::duration, default_value = "30s", value_name = "DURATION")]
         after: Duration,
     },
     /// Keep unused guarantees idle, and kill no tasks
@@ -27,12 +27,12 @@ async fn demand(ctx: &Context) -> anyhow::Result<DemandView> {
 }
 
 /// Lists what waits.
-pub(crate) async fn list(ctx: &Context, watch: Watch) -> anyhow::Result<()> {
+pub(super) async fn list(ctx: &Context, watch: Watch) -> anyhow::Result<()> {
     output::listing(ctx.output, watch, async || Ok(demand(ctx).await?.waiting)).await
 }
 
 /// Shows the preemption setting, after changing it if asked to.
-pub(crate) async fn preemption(ctx: &Context, change: Option<Preemption>) -> anyhow::Result<()> {
+pub(super) async fn preemption(ctx: &Context, change: Option<Preemption>) -> anyhow::Result<()> {
     let view = match change {
         None => demand(ctx).await?,
         Some(change) => {

@@ -26,8 +26,8 @@ use allotment_types::{FaultDomain, Resources};
 use anyhow::Context as _;
 use futures_util::future::{join_all, select_all};
 
-use crate::frameworks::{self, Shipped};
-use crate::roles::{self, Role};
+use crate::components::shipped::{self, Shipped};
+use crate::components::{self, Role};
 use crate::rpc;
 use lock::Lock;
 
@@ -40,7 +40,7 @@ pub(crate) struct Settings {
     /// Holds everything that is durable; made when missing.
     pub(crate) folder: PathBuf,
     /// Who decides who is offered what.
-    pub(crate) allocator: roles::allocator::Choice,
+    pub(crate) allocator: components::allocator::Choice,
     /// Where the master stands.
     pub(crate) domain: Option<FaultDomain>,
     /// How long a framework may hold an offer; `None`: the master's default.
@@ -106,7 +106,7 @@ async fn start_framework(
     let descriptor = shipped.descriptor;
     let data_dir = settings.folder.join(descriptor.name);
     make_folder(&data_dir)?;
-    let (role, role_if_new) = roles::framework::roles(descriptor, None);
+    let (role, role_if_new) = components::framework::roles(descriptor, None);
     let mut taken = None;
     for port in ports {
         let launch = Launch {
@@ -186,7 +186,7 @@ impl Cluster {
             config.offer_timeout = timeout;
         }
         config.validate().map_err(crate::exit::usage)?;
-        let master = roles::master::start(config, &settings.allocator, Vec::new()).await?;
+        let master = components::master::start(config, &settings.allocator, Vec::new()).await?;
         let master_url = master.url().to_owned();
         self.add(Role::Master(master), on_ready)?;
         for (agent, i) in settings.agents.iter().zip(1..) {
@@ -247,7 +247,7 @@ impl Cluster {
             let deaths = self.roles.iter_mut().map(|role| Box::pin(role.died()));
             let (error, at, others) = select_all(deaths).await;
             drop(others);
-            if !roles::is_removal(&error) {
+            if !components::is_removal(&error) {
                 let name = self.roles[at].name();
                 return error.context(format!("the {name} stopped unexpectedly"));
             }
@@ -259,7 +259,7 @@ impl Cluster {
     /// Ends all roles, frameworks first and the master last. Agents end together: each waits for
     /// its tasks.
     pub(crate) async fn stop(mut self) {
-        let frameworks: Vec<&str> = frameworks::names().collect();
+        let frameworks: Vec<&str> = shipped::names().collect();
         for stage in [frameworks.as_slice(), &["agent"], &["master"]] {
             let ending = self
                 .roles

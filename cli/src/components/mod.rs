@@ -5,6 +5,7 @@
 pub(crate) mod agent;
 pub(crate) mod allocator;
 pub(crate) mod batch;
+pub(crate) mod cluster;
 mod ephemeral;
 pub(crate) mod framework;
 pub(crate) mod functions;
@@ -14,6 +15,7 @@ pub(crate) mod oversubscription;
 pub(crate) mod pools;
 mod registries;
 pub(crate) mod services;
+pub(crate) mod shipped;
 pub(crate) mod spark;
 
 use std::fmt;

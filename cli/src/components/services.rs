@@ -14,9 +14,9 @@ use super::framework::{Flags, roles};
 use super::registries::Registries;
 use super::{Role, duration, serve, state_folder, usage};
 use crate::app::shutdown_delay;
-use crate::cluster::Settings;
+use crate::components::cluster::Settings;
+use crate::components::shipped::{Extension, Starting};
 use crate::context::Context;
-use crate::frameworks::{Extension, Starting};
 
 pub(crate) const COMMAND: Extension = Extension {
     augment: Args::augment_args,

@@ -11,8 +11,8 @@ use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
 use super::framework::Flags;
 use super::{Role, serve, state_folder, usage};
+use crate::components::shipped::{Extension, Starting};
 use crate::context::Context;
-use crate::frameworks::{Extension, Starting};
 use crate::output;
 
 pub(crate) const COMMAND: Extension = Extension {
@@ -72,7 +72,7 @@ fn check_agent_flags(arguments: &[String]) -> Result<(), String> {
     })
 }
 
-pub(crate) fn start_local(launch: Launch, _: &crate::cluster::Settings) -> Starting {
+pub(crate) fn start_local(launch: Launch, _: &crate::components::cluster::Settings) -> Starting {
     Box::pin(allotment_pools::start(config(launch, None)))
 }
 

@@ -11,10 +11,10 @@ use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
 use super::framework::Flags;
 use super::{Role, duration, serve, state_folder, usage};
-use crate::cluster::Settings;
+use crate::components::cluster::Settings;
+use crate::components::shipped::{Extension, Starting};
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::frameworks::{Extension, Starting};
 
 pub(crate) const COMMAND: Extension = Extension {
     augment: |command| {

@@ -10,8 +10,8 @@ use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
 use super::framework::Flags;
 use super::{Role, duration, serve, state_folder};
+use crate::components::shipped::Extension;
 use crate::context::Context;
-use crate::frameworks::Extension;
 
 pub(crate) const COMMAND: Extension = Extension {
     augment: Args::augment_args,
