@@ -7,6 +7,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use allotment_client::enroll::try_enroll;
 use allotment_client::enroll::{EnrollmentRequest, enroll, keep, keep_hourly};
 use allotment_client::{members, updates};
 use allotment_security::credentials::Material;
@@ -195,7 +196,7 @@ impl Joining {
             if file.exists() {
                 rejoin(&file, invitation, newcomer).await?;
             } else {
-                let enrolled = enroll(invitation, newcomer).await.map_err(Failure::Usage)?;
+                let enrolled = try_enroll(invitation, newcomer).await?;
                 enrolled.material.write(&file)?;
             }
         }

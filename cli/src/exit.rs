@@ -15,6 +15,7 @@
 use std::process::ExitCode;
 
 use allotment_batch::client;
+use allotment_client::enroll::EnrollmentError;
 pub(crate) use allotment_operator::failure::{Failure, is_closed_pipe, usage};
 
 use crate::output;
@@ -49,6 +50,9 @@ fn of_batch_failure(failure: client::Failure) -> Failure {
 }
 
 fn code_of(error: &anyhow::Error) -> u8 {
+    if let Some(enrollment) = error.downcast_ref::<EnrollmentError>() {
+        return Failure::Usage(enrollment.to_string()).code();
+    }
     let failure = error.chain().find_map(|cause| {
         let of_batch = || {
             cause

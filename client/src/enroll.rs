@@ -47,6 +47,24 @@ pub struct Enrolled {
     pub secret: Option<String>,
 }
 
+/// Why the masters issued no certificate.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum EnrollmentError {
+    /// No leader responded. A later attempt may succeed.
+    #[error("{0}")]
+    NoLeader(String),
+    /// A master rejected the request, or it could not be made.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<EnrollmentError> for String {
+    fn from(error: EnrollmentError) -> Self {
+        error.to_string()
+    }
+}
+
 /// Somebody who looks for the leader to get a certificate.
 enum Applicant<'a> {
     Newcomer(Dial),
@@ -54,11 +72,13 @@ enum Applicant<'a> {
 }
 
 impl Seeker for Applicant<'_> {
-    type Error = String;
+    type Error = EnrollmentError;
 
-    async fn connect(&self, url: &str) -> Result<Channel, String> {
+    async fn connect(&self, url: &str) -> Result<Channel, EnrollmentError> {
         let place = url.strip_prefix("http://").unwrap_or(url);
-        let cannot = |cause: String| format!("cannot reach master {place}: {cause}");
+        let cannot = |cause: String| {
+            EnrollmentError::NoLeader(format!("cannot reach master {place}: {cause}"))
+        };
         let endpoint = endpoint(url, CONNECT_TIMEOUT, KEEP_ALIVE);
         let endpoint = endpoint.map_err(|error| cannot(innermost(&error)))?;
         let connected = match self {
@@ -68,24 +88,27 @@ impl Seeker for Applicant<'_> {
         connected.map_err(|error| cannot(innermost(&error)))
     }
 
-    fn unanswered(&self, url: &str, why: NoAnswer) -> String {
+    fn unanswered(&self, url: &str, why: NoAnswer) -> EnrollmentError {
         match why {
             NoAnswer::Refused(status) => {
-                format!("{url} rejected the request: {}", status.message())
+                EnrollmentError::Failed(format!("{url} rejected the request: {}", status.message()))
             }
-            NoAnswer::Late => format!("{url} did not report a leader"),
+            NoAnswer::Late => EnrollmentError::NoLeader(format!("{url} did not report a leader")),
         }
     }
 
-    fn nobody(&self, url: &str) -> String {
-        format!(
+    fn nobody(&self, url: &str) -> EnrollmentError {
+        EnrollmentError::NoLeader(format!(
             "no leader is elected, according to {url}: a majority of the masters must be running \
              and able to reach each other"
-        )
+        ))
     }
 }
 
-async fn leader(applicant: &mut Applicant<'_>, masters: &[String]) -> Result<Found, String> {
+async fn leader(
+    applicant: &mut Applicant<'_>,
+    masters: &[String],
+) -> Result<Found, EnrollmentError> {
     let mut reasons = Vec::new();
     for master in masters {
         let url = format!(
@@ -98,21 +121,29 @@ async fn leader(applicant: &mut Applicant<'_>, masters: &[String]) -> Result<Fou
         }
     }
     reasons.dedup();
-    Err(reasons.join("; "))
+    let texts: Vec<String> = reasons.iter().map(ToString::to_string).collect();
+    let may_recover = |reason| matches!(reason, &EnrollmentError::NoLeader(_));
+    Err(if reasons.iter().any(may_recover) {
+        EnrollmentError::NoLeader(texts.join("; "))
+    } else {
+        EnrollmentError::Failed(texts.join("; "))
+    })
 }
 
 async fn answered<T>(
     asked: impl Future<Output = Result<tonic::Response<T>, Status>>,
-) -> Result<T, String> {
+) -> Result<T, EnrollmentError> {
     match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => Err(
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Err(EnrollmentError::Failed(
             "that master's version does not support certificates; upgrade all masters to this \
              version"
                 .to_owned(),
-        ),
-        Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err("the leading master does not respond".to_owned()),
+        )),
+        Ok(Err(status)) => Err(EnrollmentError::Failed(status.message().to_owned())),
+        Err(_) => Err(EnrollmentError::NoLeader(
+            "the leading master does not respond".to_owned(),
+        )),
     }
 }
 
@@ -144,7 +175,18 @@ pub async fn enroll(
     invitation: &Invitation,
     newcomer: EnrollmentRequest,
 ) -> Result<Enrolled, String> {
-    enroll_with(None, invitation, newcomer).await
+    Ok(try_enroll(invitation, newcomer).await?)
+}
+
+/// Like [`enroll`], for callers that retry.
+///
+/// # Errors
+/// [`EnrollmentError::NoLeader`] if a later attempt may succeed.
+pub async fn try_enroll(
+    invitation: &Invitation,
+    request: EnrollmentRequest,
+) -> Result<Enrolled, EnrollmentError> {
+    enroll_with(None, invitation, request).await
 }
 
 /// Shows a token and becomes this: a token for masters makes whatever runs on their machines.
@@ -156,19 +198,20 @@ pub async fn enroll_as(
     invitation: &Invitation,
     newcomer: EnrollmentRequest,
 ) -> Result<Enrolled, String> {
-    enroll_with(Some(kind), invitation, newcomer).await
+    Ok(enroll_with(Some(kind), invitation, newcomer).await?)
 }
 
 fn enroll_with(
     kind: Option<Kind>,
     invitation: &Invitation,
     newcomer: EnrollmentRequest,
-) -> BoxFuture<'_, Result<Enrolled, String>> {
+) -> BoxFuture<'_, Result<Enrolled, EnrollmentError>> {
     Box::pin(async move {
-        let dial = Dial::newcomer(&invitation.fingerprint).map_err(|error| error.to_string())?;
+        let dial = Dial::newcomer(&invitation.fingerprint)
+            .map_err(|error| EnrollmentError::Failed(error.to_string()))?;
         let found = leader(&mut Applicant::Newcomer(dial), &invitation.masters).await?;
         let channel = found.channel;
-        let key = Key::make().map_err(|error| error.to_string())?;
+        let key = Key::make().map_err(|error| EnrollmentError::Failed(error.to_string()))?;
         let request = allot::EnrollRequest {
             id: invitation.id.clone(),
             secret: invitation.secret.clone(),
@@ -269,7 +312,7 @@ pub(crate) fn leader_among<'a>(
     credentials: &'a Credentials,
     masters: &'a [String],
 ) -> BoxFuture<'a, Result<Found, String>> {
-    Box::pin(async move { leader(&mut Applicant::Known(credentials), masters).await })
+    Box::pin(async move { Ok(leader(&mut Applicant::Known(credentials), masters).await?) })
 }
 
 /// Renews a long-running process's certificate when it is due and after a CA rotation, for as long

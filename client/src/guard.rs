@@ -57,7 +57,16 @@ struct Said {
 }
 
 /// Nothing yet, or why nothing can be said.
-type News = Option<Result<Said, String>>;
+type News = Option<Result<Said, IdentifyError>>;
+
+/// Why the masters did not identify a caller.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum IdentifyError {
+    #[error("{0}")]
+    Denied(String),
+    #[error("{NO_MASTER}: {0}")]
+    NoMaster(String),
+}
 
 /// Asks the masters who somebody is; clones share what is known.
 #[derive(Debug, Clone)]
@@ -264,12 +273,13 @@ async fn hear(
                         Code::Unauthenticated | Code::PermissionDenied
                     ) =>
                 {
-                    news.send_replace(Some(Err(status.message().to_owned())));
+                    let reason = IdentifyError::Denied(status.message().to_owned());
+                    news.send_replace(Some(Err(reason)));
                     return;
                 }
                 // While no master answers, what was known holds on.
                 Some(status) if !known => {
-                    let reason = format!("{NO_MASTER}: {}", status.message());
+                    let reason = IdentifyError::NoMaster(status.message().to_owned());
                     news.send_replace(Some(Err(reason)));
                 }
                 _ => {}
@@ -387,9 +397,10 @@ impl AuthContext {
         if !self.guard.credentials.are_there() {
             return response;
         }
+        let is_denial = audit::is_denial(&response);
         let (outcome, response) = audit::outcome(response).await;
         let checked = self.noted.caller.get();
-        if is_change || outcome.starts_with("denied") {
+        if is_change || is_denial {
             let who = checked.map(|(caller, _)| caller.to_string());
             let who = who.or_else(|| Some(self.identity()?.to_string()));
             let from = self.peer.as_ref().map(|peer| peer.address.to_string());
@@ -432,7 +443,7 @@ impl AuthContext {
         let news = said.borrow().clone();
         match news {
             Some(Ok(said)) => Ok(said.caller),
-            Some(Err(why)) => Err(unknown(why)),
+            Some(Err(why)) => Err(unknown(why.to_string())),
             None => Err(unknown(NO_MASTER)),
         }
     }
@@ -470,7 +481,7 @@ impl AuthContext {
 async fn revoked(first: Caller, mut news: watch::Receiver<News>) -> Status {
     loop {
         match &*news.borrow_and_update() {
-            Some(Err(why)) => return unknown(why.clone()),
+            Some(Err(why)) => return unknown(why.to_string()),
             Some(Ok(said)) if said.caller.has_less_than(&first) => return lost_permission(&first),
             Some(Ok(_)) | None => {}
         }
@@ -502,7 +513,7 @@ impl AccessPermit {
         let news = said.borrow().clone();
         let said = match news {
             Some(Ok(said)) => said,
-            Some(Err(why)) => return Err(unknown(why)),
+            Some(Err(why)) => return Err(unknown(why.to_string())),
             None => {
                 return Err(unknown(NO_MASTER));
             }

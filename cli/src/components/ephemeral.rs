@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use allotment_agent::{Attributes, EphemeralDir, Lifecycle};
+use allotment_client::enroll::EnrollmentError;
 use allotment_proto::pools;
 use allotment_types::ExponentialBackoff;
 use tokio::time::Instant;
@@ -15,13 +16,6 @@ use crate::signals;
 /// The first and the longest pause between attempts to enroll.
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(200), Duration::from_secs(10));
-/// The parts of `allotment_client::enroll`'s errors that mean no leader has seen the token.
-const NO_LEADER: [&str; 4] = [
-    "cannot reach master",
-    "did not report a leader",
-    "no leader is elected",
-    "does not respond",
-];
 
 #[derive(Debug, clap::Args)]
 pub(super) struct EphemeralFlags {
@@ -113,11 +107,7 @@ async fn retry<F: Future<Output = anyhow::Result<Joined>>>(
     let (start, mut pause) = (Instant::now(), RETRY.first);
     loop {
         let error = match attempt().await {
-            Err(error)
-                if NO_LEADER
-                    .iter()
-                    .any(|part| error.to_string().contains(part)) =>
-            {
+            Err(error) if matches!(error.downcast_ref(), Some(EnrollmentError::NoLeader(_))) => {
                 error
             }
             done => return done,

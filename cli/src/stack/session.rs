@@ -113,9 +113,7 @@ impl<'a> Session<'a> {
             let sent = request(self, is_repeated).await;
             (self.changed, self.looked) = (clock::now(), clock::now());
             let Err(error) = sent else { return Ok(()) };
-            let is_temporary = matches!(error.downcast_ref(), Some(Failure::Unreachable(_)))
-                || error.to_string().starts_with("HTTP 503");
-            if !is_temporary || begun.elapsed() >= RETRY_TIMEOUT {
+            if !allotment_operator::http::is_temporary(&error) || begun.elapsed() >= RETRY_TIMEOUT {
                 return Err(failed(&error));
             }
             self.urls.remove(&kind);

@@ -33,6 +33,21 @@ pub struct Reply {
     pub deployment: Option<String>,
 }
 
+/// A response that is neither a success nor a client error.
+#[derive(Debug, thiserror::Error)]
+#[error("HTTP {status}: {message}")]
+pub struct HttpStatusError {
+    pub status: StatusCode,
+    message: String,
+}
+
+/// Whether a request that failed with this error may succeed when it is repeated.
+pub fn is_temporary(error: &anyhow::Error) -> bool {
+    let status = error.downcast_ref().map(|it: &HttpStatusError| it.status);
+    status == Some(StatusCode::SERVICE_UNAVAILABLE)
+        || matches!(error.downcast_ref(), Some(Failure::Unreachable(_)))
+}
+
 impl Reply {
     /// The body as JSON.
     pub fn json<T: DeserializeOwned>(&self) -> anyhow::Result<T> {
@@ -58,7 +73,11 @@ impl Reply {
             }
             StatusCode::NOT_FOUND => Failure::NotFound(said).into(),
             status if status.is_client_error() => Failure::Usage(said).into(),
-            status => anyhow::anyhow!("HTTP {status}: {said}"),
+            status => HttpStatusError {
+                status,
+                message: said,
+            }
+            .into(),
         })
     }
 
@@ -184,6 +203,21 @@ pub async fn send(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_status_decides_about_a_retry_whatever_the_message_says() {
+        let is_retried = |status, message: &'static str| {
+            let reply = Reply {
+                status,
+                deployment: None,
+                body: message.into(),
+            };
+            is_temporary(&reply.ok().unwrap_err())
+        };
+        assert!(is_retried(StatusCode::SERVICE_UNAVAILABLE, "no leader"));
+        assert!(!is_retried(StatusCode::INTERNAL_SERVER_ERROR, "HTTP 503"));
+        assert!(!is_retried(StatusCode::CONFLICT, "HTTP 503"));
+    }
 
     #[test]
     fn marathons_validation_details_end_up_in_the_sentence() {

@@ -15,7 +15,7 @@ use http::{Method, Uri};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::{AuthContext, NO_MASTER, News, answered};
+use super::{AuthContext, IdentifyError, NO_MASTER, News, answered};
 
 /// A request whose access key exists and whose signature is yet to be verified.
 pub struct SignedRequest<'a> {
@@ -95,8 +95,10 @@ impl SignedRequest<'_> {
                     format!("{UNKNOWN_KEY}: the masters do not support access keys; upgrade them")
                 }
             },
-            Some(Err(why)) if why.starts_with(NO_MASTER) => return Err(Status::unavailable(why)),
-            Some(Err(why)) => why.clone(),
+            Some(Err(why @ IdentifyError::NoMaster(_))) => {
+                return Err(Status::unavailable(why.to_string()));
+            }
+            Some(Err(IdentifyError::Denied(why))) => why.clone(),
             None => return Err(Status::unavailable(NO_MASTER)),
         };
         Err(denied(why))

@@ -159,6 +159,23 @@ impl<'a> Ec2<'a> {
     }
 }
 
+/// EC2's error code, which the `aws` client prints only as part of its message.
+#[derive(PartialEq)]
+enum Ec2ErrorCode {
+    DryRunOperation,
+    Other,
+}
+
+impl Ec2ErrorCode {
+    fn of(error: &anyhow::Error) -> Self {
+        if error.to_string().contains("(DryRunOperation)") {
+            Self::DryRunOperation
+        } else {
+            Self::Other
+        }
+    }
+}
+
 impl Site for Ec2<'_> {
     /// EC2's API is eventually consistent.
     const LISTING_DELAY: Duration = Duration::from_secs(300);
@@ -167,7 +184,7 @@ impl Site for Ec2<'_> {
     fn check(&self, machine: &Machine) -> anyhow::Result<()> {
         match self.run_instances(machine, "--dry-run") {
             // This error is how EC2 reports that the request would have succeeded.
-            Err(error) if !error.to_string().contains("(DryRunOperation)") => Err(error),
+            Err(error) if Ec2ErrorCode::of(&error) != Ec2ErrorCode::DryRunOperation => Err(error),
             _ => Ok(()),
         }
     }

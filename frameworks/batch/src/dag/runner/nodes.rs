@@ -73,13 +73,7 @@ impl Driver<'_> {
                 for node @ (at, cluster) in &nodes {
                     match self.send(std::slice::from_ref(node)).await? {
                         // An earlier try got through, or the queue was restarted.
-                        Some(status)
-                            if status.code() == Code::AlreadyExists
-                                || status.message().starts_with(&format!(
-                                    "cluster ID {} is not reserved",
-                                    cluster.cluster()
-                                )) =>
-                        {
+                        Some(status) if SubmitRejection::of(&status) != SubmitRejection::Other => {
                             unsure.push((*at, Submitted::of(cluster)))
                         }
                         Some(status) => failed.push((*at, status.message().to_owned())),
@@ -221,5 +215,26 @@ fn described(driver: &Driver<'_>, at: usize, id: u32) -> anyhow::Result<ClusterS
              its own node"
         ))
         .into()),
+    }
+}
+
+/// Why the queue rejected a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SubmitRejection {
+    Exists,
+    /// The queue does not know the cluster's reserved id.
+    NotReserved,
+    Other,
+}
+
+impl SubmitRejection {
+    /// Released queues tell an unknown reservation from other invalid submissions only by its text.
+    fn of(status: &tonic::Status) -> Self {
+        let rest = status.message().strip_prefix("cluster ID ");
+        match rest.and_then(|rest| rest.split_once(' ')) {
+            _ if status.code() == Code::AlreadyExists => Self::Exists,
+            Some((_id, rest)) if rest.starts_with("is not reserved") => Self::NotReserved,
+            _ => Self::Other,
+        }
     }
 }

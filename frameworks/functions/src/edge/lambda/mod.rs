@@ -9,6 +9,7 @@ mod logs;
 mod settings;
 
 use allotment_framework_sdk::runtime::{Access, Failure, Routes};
+use allotment_framework_sdk::security::sigv4;
 use axum::Json;
 use axum::extract::{FromRequestParts, Path};
 use axum::response::{IntoResponse, Response};
@@ -139,15 +140,37 @@ impl Error {
     }
 }
 
+/// Why a signed request was rejected. The SDK reports it as the start of a message, as AWS does.
+enum SignatureRejection {
+    UnknownKey,
+    Mismatch,
+    Expired,
+}
+
+impl SignatureRejection {
+    fn parse(message: &str) -> Option<Self> {
+        let prefixes = [
+            (sigv4::UNKNOWN_KEY, Self::UnknownKey),
+            (sigv4::MISMATCH, Self::Mismatch),
+            (sigv4::EXPIRED, Self::Expired),
+        ];
+        prefixes
+            .into_iter()
+            .find_map(|(prefix, rejection)| message.starts_with(prefix).then_some(rejection))
+    }
+}
+
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
-        let starts = |text: &str| failure.message.starts_with(text);
         let kind = match failure.status.as_u16() {
-            403 if starts("The security token") => "UnrecognizedClientException",
-            403 if starts("The request signature") || starts("Signature expired") => {
-                "InvalidSignatureException"
-            }
-            401 | 403 | 426 => "AccessDeniedException",
+            403 => match SignatureRejection::parse(&failure.message) {
+                Some(SignatureRejection::UnknownKey) => "UnrecognizedClientException",
+                Some(SignatureRejection::Mismatch | SignatureRejection::Expired) => {
+                    "InvalidSignatureException"
+                }
+                None => "AccessDeniedException",
+            },
+            401 | 426 => "AccessDeniedException",
             404 => "ResourceNotFoundException",
             409 => "ResourceConflictException",
             412 => "PreconditionFailedException",
