@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_allocator::{Allocation, Allocator, Grant, Recovery, Restrictions};
+use allotment_types::ExponentialBackoff;
 use allotment_types::{AgentId, Resources, Timestamp};
 
 use super::plan::{self, Plan, Victim};
@@ -160,8 +161,8 @@ impl Demand {
             entry.n_declines += u32::from(counted.insert(hold.entry));
             // Other tasks have paid for this offer, which must not repeat quickly.
             let doublings = entry.n_declines - 1 + if hold.preempted { 6 } else { 0 };
-            let until =
-                view.cluster.now + (DECLINED_MIN * (1 << doublings.min(10))).min(DECLINED_MAX);
+            let backoff = ExponentialBackoff::new(DECLINED_MIN, DECLINED_MAX);
+            let until = view.cluster.now + backoff.delay(doublings);
             entry
                 .declined
                 .extend(hold.claims.into_iter().map(|claim| (claim.agent, until)));

@@ -2,6 +2,7 @@
 
 use allotment_allocator::{Amounts, Quota};
 use allotment_proto::allot::WaitReason;
+use allotment_types::shell::quote_if_needed;
 use allotment_types::{AgentId, Fixed, FrameworkId, Name, Resources, Role};
 
 use super::plan::{Blocked, Cause, Remedy};
@@ -121,7 +122,7 @@ impl Demand {
             }
             Remedy::Weight { role, weight } => format!(
                 "other roles with waiting tasks come first; raise its share with `allot role weight {} {weight}`",
-                quoted(role.as_str())
+                quote_if_needed(role.as_str())
             ),
         };
         let advice = match self.pools.note(framework, role, &waiting.key) {
@@ -273,24 +274,13 @@ fn quota_command(role: &Role, quota: &Quota) -> String {
         if pairs.is_empty() {
             String::new()
         } else {
-            format!(" --{flag} {}", quoted(&pairs.join(",")))
+            format!(" --{flag} {}", quote_if_needed(&pairs.join(",")))
         }
     };
     format!(
         "allot role quota set {}{}{}",
-        quoted(role.as_str()),
+        quote_if_needed(role.as_str()),
         flag("limit", &quota.limits),
         flag("guarantee", &quota.guarantees)
     )
-}
-
-/// A word that is safe to paste into a shell. Unlike `shlex`, this leaves `cpus=4,mem=64` bare.
-fn quoted(word: &str) -> String {
-    if word
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "-_./=,".contains(c))
-    {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use allotment_types::ExponentialBackoff;
 use allotment_types::{AgentId, Timestamp};
 
 use crate::core::tables::ClusterTables;
@@ -49,8 +50,8 @@ impl Silences {
             .or_insert(Silence { n: 0, until: now });
         // Several offers of one agent that expire together are one silence.
         if silence.n == 0 || silence.until <= now {
-            let pause = timeout.saturating_mul(1 << silence.n.min(16));
-            silence.until = now + pause.min(PAUSE_MAX.max(timeout));
+            let backoff = ExponentialBackoff::new(timeout, PAUSE_MAX.max(timeout));
+            silence.until = now + backoff.delay(silence.n);
             silence.n += 1;
         }
         // One that came in the meantime stood as long.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use allotment_allocator::Unavailability;
-use allotment_proto::allot::set_agent_request::Activity as Asked;
 use allotment_proto::allot;
+use allotment_proto::allot::set_agent_request::Activity as Asked;
 use allotment_types::{AgentId, Timestamp};
 
 use super::super::Core;
