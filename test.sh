@@ -157,7 +157,7 @@ lint_shared_build() {
 check_rust() {
     step 'commands share one build' lint_shared_build
     step 'documentation examples' timeout --verbose 3600 cargo test --workspace --doc --quiet
-    cargo_step clippy clippy --workspace --all-targets --quiet -- -D warnings
+    cargo_step clippy clippy --workspace --all-targets --features allotment-agent/benchmarks --quiet -- -D warnings
     full_step rustdoc env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --lib --bins --examples --no-deps --quiet
     full_step 'public Rust API' bash .ci/semver.sh
     full_step 'licences, bans and sources' cargo deny --log-level error check licenses bans sources

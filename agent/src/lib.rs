@@ -27,7 +27,7 @@ mod provisioning;
 pub use allotment_network::{Subnet, firewall_advice, standby_main};
 pub use allotment_proto::attributes::{self, Attributes};
 pub use config::{Config, ConfigError, Isolation, Isolator, LauncherCommand};
-pub use containerizer::{launcher_main, restore_wrapped_task, run_floor, unpack_main};
+pub use containerizer::{launcher_main, restore_wrapped_task, unpack_main};
 pub use edge::{
     EphemeralDir, RunError, Running, StartError, assumed_attributes, cgroup_name, start,
     within_allocation,

@@ -3,7 +3,6 @@
 //!
 //! ```text
 //! allotment-launcher agent MASTER WORK_DIR ISOLATION
-//! allotment-launcher floor TIMES
 //! allotment-launcher run PROGRAM [ARGUMENT...]
 //! ```
 //!
@@ -42,10 +41,6 @@ fn main() -> ExitCode {
                 Err(error) => ended(Err(error.into())),
             }
         }
-        ["floor", times] => match times.parse() {
-            Ok(times) => ended(allotment_agent::run_floor(times).map_err(Into::into)),
-            Err(_) => ExitCode::from(2),
-        },
         _ => ExitCode::from(2),
     }
 }

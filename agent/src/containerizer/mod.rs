@@ -14,7 +14,6 @@
 //! What is started and ended, and when, is decided by [`crate::core`].
 
 mod cpu_time;
-mod floor;
 mod init;
 mod isolators;
 mod launcher;
@@ -27,7 +26,7 @@ mod unpack;
 mod usage;
 
 pub(crate) use cpu_time::sample_cpu;
-pub use floor::run_floor;
+#[cfg(feature = "benchmarks")]
 pub use isolators::CgroupTrial;
 pub use launcher::launcher_main;
 pub(crate) use sockets::Connection;

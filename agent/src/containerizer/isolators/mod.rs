@@ -55,6 +55,8 @@ mod shared;
 mod spares;
 mod spec;
 mod tmpfs;
+#[cfg(feature = "benchmarks")]
+#[path = "../../../benches/cgroups/trial.rs"]
 mod trial;
 mod volumes;
 
@@ -78,6 +80,7 @@ pub(super) use root::take_again;
 use rootless::Rootless;
 pub(super) use rootless::UserNamespace;
 pub(super) use spec::{IsolationSpec, Mounts};
+#[cfg(feature = "benchmarks")]
 pub use trial::CgroupTrial;
 
 /// Which generation of the kernel's interface.

@@ -12,7 +12,8 @@
     reason = "a measurement reads the clock and prints"
 )]
 
-#[path = "../tests/it/support/mod.rs"]
+mod floor;
+#[path = "../../tests/it/support/mod.rs"]
 mod support;
 
 use std::fs;
@@ -72,6 +73,9 @@ impl Kind {
 }
 
 fn main() {
+    if std::env::args().any(|arg| arg == "--floor") {
+        return floor::run_floor(N_FLOOR).unwrap();
+    }
     // Before any thread: links and rules of containers stay in a network of this process' own.
     if support::root() {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
@@ -219,8 +223,8 @@ fn floor() -> Pace {
     let (begun, cpu_before) = (Instant::now(), cpu());
     let loops: Vec<_> = (0..2)
         .map(|_| {
-            Command::new(env!("CARGO_BIN_EXE_allotment-launcher"))
-                .args(["floor", &N_FLOOR.to_string()])
+            Command::new("/proc/self/exe")
+                .arg("--floor")
                 .spawn()
                 .unwrap()
         })

@@ -7,11 +7,10 @@ use std::io;
 use std::path::PathBuf;
 
 use nix::errno::Errno;
-use nix::sched::CloneFlags;
+use nix::sched::{CloneFlags, clone};
+use nix::sys::signal::Signal;
+use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{execv, getpid};
-
-use super::sys;
-use super::sys::{Fork, Wait};
 
 /// What one container's groups are told, by controller (version 1).
 const SETTINGS: [(&str, &str, &str); 3] = [
@@ -34,8 +33,13 @@ const NAMESPACES: CloneFlags = CloneFlags::CLONE_NEWPID
 ///
 /// # Errors
 /// The first thing that the machine refuses.
-pub fn run_floor(times: u32) -> io::Result<()> {
+#[expect(
+    unsafe_code,
+    reason = "only `clone` creates a process in a new pid namespace"
+)]
+pub(crate) fn run_floor(times: usize) -> io::Result<()> {
     let program = CString::from(c"/bin/true");
+    let mut stack = vec![0; 64 << 10];
     for _ in 0..times {
         let groups: Vec<PathBuf> = SETTINGS
             .iter()
@@ -48,24 +52,23 @@ pub fn run_floor(times: u32) -> io::Result<()> {
             fs::write(group.join(file), value)?;
         }
         let entrances: Vec<PathBuf> = groups.iter().map(|group| group.join("tasks")).collect();
-        match sys::fork_into(NAMESPACES).map_err(io::Error::from)? {
-            Fork::Child => {
-                if entrances
-                    .iter()
-                    .all(|entrance| fs::write(entrance, "0").is_ok())
-                {
-                    let _ = execv(&program, std::slice::from_ref(&program));
-                }
-                sys::exit_now(1)
+        let child = Box::new(|| {
+            if entrances
+                .iter()
+                .all(|entrance| fs::write(entrance, "0").is_ok())
+            {
+                let _ = execv(&program, std::slice::from_ref(&program));
             }
-            Fork::Parent(_) => match sys::reap(Wait::Block) {
-                Ok(Some(reaped)) if reaped.status == 0 => {}
-                other => {
-                    return Err(io::Error::other(format!(
-                        "a trial process exited with {other:?}"
-                    )));
-                }
-            },
+            1
+        });
+        // SAFETY: this process has one thread, and the child gets a copy of its memory, in which
+        // `stack` is large enough for the calls above.
+        let pid = unsafe { clone(child, &mut stack, NAMESPACES, Some(Signal::SIGCHLD as i32)) }?;
+        let status = waitpid(pid, None)?;
+        if status != WaitStatus::Exited(pid, 0) {
+            return Err(io::Error::other(format!(
+                "a trial process exited with {status:?}"
+            )));
         }
         for group in groups {
             // The kernel needs a moment after the last process.

@@ -1,6 +1,6 @@
 //! The cgroup work of one short task: the launch path's direct writes beside `cgroups-rs`.
 //!
-//! Run it as root with `cargo bench -p allotment-agent --bench cgroups`. Each case creates the cpu,
+//! Run it as root with `cargo bench -p allotment-agent --bench cgroups --features benchmarks`. Each case creates the cpu,
 //! memory and pids groups, sets their limits, reads the peak and the OOM count, and removes them.
 
 #![allow(clippy::unwrap_used, reason = "a benchmark stops at the first error")]
