@@ -92,6 +92,16 @@ pub fn marks(spec: &JobSpec) -> usize {
     texts(&mut spec).map(|t| t.matches(MARK).count()).sum()
 }
 
+/// Why a job table is malformed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum JobTableError {
+    #[error("a job table must be at most {ROWS_MAX} bytes of UTF-8 lines without NUL")]
+    InvalidText,
+    #[error("row {row} of a job table refers to no pattern or exceeds {ROW_MAX} bytes")]
+    InvalidRow { row: usize },
+}
+
 /// A table with an index of its rows.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Table {
@@ -133,22 +143,17 @@ impl Table {
     ///
     /// # Errors
     /// What is malformed.
-    pub fn new(table: JobTable) -> Result<Self, String> {
+    pub fn new(table: JobTable) -> Result<Self, JobTableError> {
         let rows = table.rows.unwrap_or_default();
         let text = std::str::from_utf8(&rows).ok();
         let text = text
             .filter(|text| text.ends_with('\n') && text.len() <= ROWS_MAX && !text.contains('\0'))
-            .ok_or_else(|| {
-                format!("a job table must be at most {ROWS_MAX} bytes of UTF-8 lines without NUL")
-            })?;
+            .ok_or(JobTableError::InvalidText)?;
         let (mut ends, mut end) = (Vec::new(), 0);
         for row in text.split_terminator('\n') {
             let is_valid = parse(row).is_some_and(|(index, _)| index < table.patterns.len());
             if !is_valid || row.len() > ROW_MAX {
-                return Err(format!(
-                    "row {} of a job table refers to no pattern or exceeds {ROW_MAX} bytes",
-                    ends.len()
-                ));
+                return Err(JobTableError::InvalidRow { row: ends.len() });
             }
             end += row.len() + 1;
             ends.push(u32::try_from(end).unwrap_or(u32::MAX));

@@ -184,7 +184,7 @@ impl<'a> Evaluation<'a> {
                 let of = self.worth(of, scope);
                 self.part(&of, name)
             }
-            Expression::At(of, at) => {
+            Expression::At { of, index: at } => {
                 let (of, at) = (self.worth(of, scope), self.worth(at, scope));
                 self.at(&of, &at)
             }
@@ -198,7 +198,11 @@ impl<'a> Evaluation<'a> {
                 }
                 value
             }
-            Expression::Choice(condition, then, other) => {
+            Expression::Choice {
+                condition,
+                then,
+                otherwise: other,
+            } => {
                 let condition = self.worth(condition, scope);
                 match (then, &condition) {
                     (None, Value::Undefined) => self.worth(other, scope),

@@ -85,14 +85,21 @@ pub enum Expression {
     /// `ad.name`
     Of(Box<Expression>, Arc<str>),
     /// `list[n]`, `ad["name"]`
-    At(Box<Expression>, Box<Expression>),
+    At {
+        of: Box<Expression>,
+        index: Box<Expression>,
+    },
     /// Before one operand.
     Unary(Unary, Box<Expression>),
     /// Operands of which each follows an operator that binds as closely as the others: long conditions
     /// are long, not deep.
     Chain(Box<Expression>, Vec<(Binary, Expression)>),
     /// `a ? b : c`; without `b`: `a ?: c`
-    Choice(Box<Expression>, Option<Box<Expression>>, Box<Expression>),
+    Choice {
+        condition: Box<Expression>,
+        then: Option<Box<Expression>>,
+        otherwise: Box<Expression>,
+    },
     /// `name(...)`
     Call(Arc<str>, Vec<Expression>),
     /// `{ ... }`
@@ -147,7 +154,7 @@ impl Expression {
                 other => other.find_names(found),
             },
             Self::Unary(_, inside) | Self::Group(inside) => inside.find_names(found),
-            Self::At(a, b) => {
+            Self::At { of: a, index: b } => {
                 a.find_names(found);
                 b.find_names(found);
             }
@@ -155,7 +162,11 @@ impl Expression {
                 first.find_names(found);
                 rest.iter().for_each(|(_, e)| e.find_names(found));
             }
-            Self::Choice(a, b, c) => {
+            Self::Choice {
+                condition: a,
+                then: b,
+                otherwise: c,
+            } => {
                 a.find_names(found);
                 b.iter().for_each(|e| e.find_names(found));
                 c.find_names(found);
@@ -228,7 +239,7 @@ impl fmt::Display for Expression {
                 write!(f, "{of}.")?;
                 write_name(f, name)
             }
-            Self::At(of, at) => write!(f, "{of}[{at}]"),
+            Self::At { of, index: at } => write!(f, "{of}[{at}]"),
             Self::Unary(operator, operand) => {
                 let sign = match operator {
                     Unary::Not => '!',
@@ -245,10 +256,18 @@ impl fmt::Display for Expression {
                 }
                 Ok(())
             }
-            Self::Choice(condition, Some(then), other) => {
+            Self::Choice {
+                condition,
+                then: Some(then),
+                otherwise: other,
+            } => {
                 write!(f, "{condition} ? {then} : {other}")
             }
-            Self::Choice(first, None, other) => write!(f, "{first} ?: {other}"),
+            Self::Choice {
+                condition: first,
+                then: None,
+                otherwise: other,
+            } => write!(f, "{first} ?: {other}"),
             Self::Call(name, arguments) => {
                 write!(f, "{name}(")?;
                 for (at, argument) in arguments.iter().enumerate() {

@@ -23,6 +23,6 @@ pub mod value;
 pub use ad::Ad;
 pub use evaluate::{Surroundings, matches, rank};
 pub use expression::Expression;
-pub use maps::UserMaps;
+pub use maps::{UserMapError, UserMaps};
 pub use parse::ParseError;
 pub use value::Value;

@@ -10,12 +10,23 @@ use crate::value::Value;
 enum Key {
     Name(String),
     /// `/pattern/options`.
-    Pattern(String, String),
+    Pattern {
+        pattern: String,
+        options: String,
+    },
 }
 
 /// Maps by their names; clones share them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UserMaps(Arc<BTreeMap<String, Vec<(Key, String)>>>);
+
+/// An invalid line in a map file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("line {line} is not a valid entry; write `* alice physics,cms` or `* /^a/ physics`")]
+pub struct UserMapError {
+    /// Counted from 1.
+    pub line: usize,
+}
 
 fn entry(line: &str) -> Option<(Key, String)> {
     let rest = line.strip_prefix('*')?.trim_start();
@@ -27,7 +38,10 @@ fn entry(line: &str) -> Option<(Key, String)> {
     let key = match pattern.and_then(|key| key.rsplit_once('/')) {
         Some((pattern, options)) => {
             compiled(pattern, options)?;
-            Key::Pattern(pattern.to_owned(), options.to_owned())
+            Key::Pattern {
+                pattern: pattern.to_owned(),
+                options: options.to_owned(),
+            }
         }
         None => Key::Name(key.to_owned()),
     };
@@ -39,17 +53,11 @@ impl UserMaps {
     ///
     /// # Errors
     /// The first line that is no entry.
-    pub fn add(&mut self, name: &str, text: &str) -> Result<(), String> {
+    pub fn add(&mut self, name: &str, text: &str) -> Result<(), UserMapError> {
         let lines = text.lines().map(str::trim).zip(1..);
         let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-        let entries = lines.map(|(line, number): (&str, usize)| {
-            entry(line).ok_or_else(|| {
-                format!(
-                    "line {number} is not a valid entry; write `* alice physics,cms` or `* /^a/ \
-                     physics`"
-                )
-            })
-        });
+        let entries = lines
+            .map(|(line, number): (&str, usize)| entry(line).ok_or(UserMapError { line: number }));
         let entries = entries.collect::<Result<_, _>>()?;
         Arc::make_mut(&mut self.0).insert(name.to_ascii_lowercase(), entries);
         Ok(())
@@ -59,7 +67,7 @@ impl UserMaps {
         let mut entries = self.0.get(&map.to_ascii_lowercase())?.iter();
         entries.find_map(|(key, values)| match key {
             Key::Name(name) => (name == user).then(|| values.clone()),
-            Key::Pattern(pattern, options) => {
+            Key::Pattern { pattern, options } => {
                 Some(filled(&compiled(pattern, options)?.captures(user)?, values))
             }
         })

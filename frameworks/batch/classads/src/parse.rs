@@ -115,7 +115,11 @@ impl Parser {
             let first = parser.chain(1)?;
             if parser.takes("?:") {
                 let other = parser.expression()?;
-                return Ok(Expression::Choice(Box::new(first), None, Box::new(other)));
+                return Ok(Expression::Choice {
+                    condition: Box::new(first),
+                    then: None,
+                    otherwise: Box::new(other),
+                });
             }
             if !parser.takes("?") {
                 return Ok(first);
@@ -124,7 +128,11 @@ impl Parser {
             parser.wants(":")?;
             let other = parser.expression()?;
             let then = Some(Box::new(then));
-            Ok(Expression::Choice(Box::new(first), then, Box::new(other)))
+            Ok(Expression::Choice {
+                condition: Box::new(first),
+                then,
+                otherwise: Box::new(other),
+            })
         })
     }
 
@@ -212,7 +220,10 @@ impl Parser {
             } else if self.takes("[") {
                 let at = self.expression()?;
                 self.wants("]")?;
-                found = Expression::At(Box::new(found), Box::new(at));
+                found = Expression::At {
+                    of: Box::new(found),
+                    index: Box::new(at),
+                };
             } else {
                 return Ok(found);
             }

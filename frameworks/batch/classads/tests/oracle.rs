@@ -89,6 +89,7 @@ fn names_are_found_unresolved_and_users_mapped() {
             .maps
             .add("x", "\nalice")
             .unwrap_err()
+            .to_string()
             .contains("line 2")
     );
     for (said, expected) in [

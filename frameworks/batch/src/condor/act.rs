@@ -71,7 +71,7 @@ pub(super) async fn run(
                 attributes: Some(JobVariables { items }),
                 ..JobSpec::default()
             };
-            Some(edit::interpreted(changes).map_err(Failure::Usage)?)
+            Some(edit::interpreted(changes).map_err(|error| Failure::Usage(error.to_string()))?)
         }
         _ => None,
     };

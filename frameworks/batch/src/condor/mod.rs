@@ -160,7 +160,7 @@ async fn run_tool(
     } else {
         Words::read(arguments, &known)
     };
-    let words = words.map_err(Failure::Usage)?;
+    let words = words.map_err(|error| Failure::Usage(error.to_string()))?;
     if words.has("version") || tool == Tool::Version {
         output.text(&version())?;
         return Ok(ExitCode::SUCCESS);

@@ -22,9 +22,18 @@ pub(super) struct Words {
     pub(super) rest: Vec<String>,
 }
 
+/// Why the options of an HTCondor command are invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CondorOptionError {
+    #[error("unrecognized option {option}; valid options: {valid}")]
+    Unrecognized { option: String, valid: String },
+    #[error("{option} needs {count} more argument(s)")]
+    MissingArguments { option: String, count: usize },
+}
+
 type Known = [(&'static str, Takes)];
 
-fn find(word: &str, known: &Known) -> Result<(&'static str, Takes, String), String> {
+fn find(word: &str, known: &Known) -> Result<(&'static str, Takes, String), CondorOptionError> {
     let bare = word.trim_start_matches('-');
     let (name, behind) = bare.split_once(':').unwrap_or((bare, ""));
     let name = name.to_ascii_lowercase();
@@ -34,10 +43,10 @@ fn find(word: &str, known: &Known) -> Result<(&'static str, Takes, String), Stri
     let found = exact.or_else(begins).filter(|_| !name.is_empty());
     let (name, takes) = found.ok_or_else(|| {
         let all: Vec<String> = known.iter().map(|(name, _)| format!("-{name}")).collect();
-        format!(
-            "unrecognized option {word}; valid options: {}",
-            all.join(", ")
-        )
+        CondorOptionError::Unrecognized {
+            option: word.to_owned(),
+            valid: all.join(", "),
+        }
     })?;
     Ok((name, *takes, behind.to_owned()))
 }
@@ -47,7 +56,7 @@ fn is_option(word: &str) -> bool {
 }
 
 impl Words {
-    pub(super) fn read(arguments: Vec<String>, known: &Known) -> Result<Self, String> {
+    pub(super) fn read(arguments: Vec<String>, known: &Known) -> Result<Self, CondorOptionError> {
         let mut words = Self::default();
         let mut arguments = arguments.into_iter().peekable();
         while let Some(word) = arguments.next() {
@@ -62,7 +71,10 @@ impl Words {
                 Takes::Words(n) => {
                     taken.extend(arguments.by_ref().take(n));
                     if taken.len() < n {
-                        return Err(format!("{word} needs {n} more argument(s)"));
+                        return Err(CondorOptionError::MissingArguments {
+                            option: word,
+                            count: n,
+                        });
                     }
                 }
                 Takes::Several => {
@@ -78,7 +90,10 @@ impl Words {
     }
 
     /// The same, up to the first word that is no option; all after it is left as it is.
-    pub(super) fn until_first(arguments: Vec<String>, known: &Known) -> Result<Self, String> {
+    pub(super) fn until_first(
+        arguments: Vec<String>,
+        known: &Known,
+    ) -> Result<Self, CondorOptionError> {
         let mut at = 0;
         while let Some(word) = arguments.get(at).filter(|word| is_option(word)) {
             let (_, takes, _) = find(word, known)?;
@@ -148,7 +163,7 @@ mod tests {
         ("queue", Takes::All),
     ];
 
-    fn read(line: &str) -> Result<Words, String> {
+    fn read(line: &str) -> Result<Words, CondorOptionError> {
         Words::read(line.split(' ').map(str::to_owned).collect(), KNOWN)
     }
 
@@ -160,7 +175,17 @@ mod tests {
         assert_eq!(af, [("jr", &["A".to_owned(), "B".to_owned()][..])]);
         assert!(words.has("long") && !words.has("queue"));
         assert_eq!(words.rest, ["12.3", "alice"]);
-        assert!(read("-nothing").unwrap_err().contains("-constraint"));
-        assert!(read("-constraint").unwrap_err().contains("needs 1 more"));
+        assert!(
+            read("-nothing")
+                .unwrap_err()
+                .to_string()
+                .contains("-constraint")
+        );
+        assert!(
+            read("-constraint")
+                .unwrap_err()
+                .to_string()
+                .contains("needs 1 more")
+        );
     }
 }

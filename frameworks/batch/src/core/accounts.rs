@@ -94,6 +94,18 @@ impl Account {
     }
 }
 
+/// Why an account cannot be changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SetAccountError {
+    #[error("{name:?} is not a valid account name; use USER or GROUP.USER")]
+    InvalidName { name: String },
+    #[error("the priority factor must be at least 1; the default is 1000")]
+    InvalidFactor,
+    #[error("account not found")]
+    NotFound,
+}
+
 impl Accounts {
     pub(super) fn restore(&mut self, name: &str, stored: StoredAccount) {
         let at = Timestamp::from_nanos(stored.at);
@@ -287,22 +299,20 @@ impl Accounts {
         &mut self,
         request: &SetAccountRequest,
         now: Timestamp,
-    ) -> Result<(Arc<str>, StoredAccount), String> {
+    ) -> Result<(Arc<str>, StoredAccount), SetAccountError> {
         const NAME_MAX: usize = 1000;
         let name = &request.name;
         if name.is_empty() || name.len() > NAME_MAX || name.split('.').any(str::is_empty) {
-            return Err(format!(
-                "{name:?} is not a valid account name; use USER or GROUP.USER"
-            ));
+            return Err(SetAccountError::InvalidName { name: name.clone() });
         }
         if request
             .factor
             .is_some_and(|factor| !(1.0..1e12).contains(&factor))
         {
-            return Err("the priority factor must be at least 1; the default is 1000".to_owned());
+            return Err(SetAccountError::InvalidFactor);
         }
         let number = self.number(name, now);
-        let account = self.get_mut(number).ok_or("account not found")?;
+        let account = self.get_mut(number).ok_or(SetAccountError::NotFound)?;
         account.settle(now);
         account.stored.factor = request.factor.unwrap_or(account.stored.factor);
         #[expect(

@@ -3,6 +3,7 @@
 use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use allotment_types::{TaskId, Timestamp};
 
+use super::error::InvalidQueueRequest;
 use super::event_log::Event;
 use super::job::JobKey;
 use super::{Answer, Core, Refusal};
@@ -52,7 +53,10 @@ impl Core {
         let key = key.ok_or_else(|| Refusal::NoJob(format!("with task {task}")))?;
         let (Chirp::Log(text) | Chirp::Set(JobVariable { value: text, .. })) = chirp;
         if text.len() > TEXT_MAX {
-            let problem = format!("the text has {} bytes; the limit is {TEXT_MAX}", text.len());
+            let problem = InvalidQueueRequest::ChirpTooLong {
+                len: text.len(),
+                max: TEXT_MAX,
+            };
             return Err(Refusal::Invalid(problem));
         }
         let Chirp::Set(attribute) = chirp else {

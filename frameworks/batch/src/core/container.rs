@@ -6,6 +6,7 @@
 use allotment_framework_sdk::Command;
 use allotment_framework_sdk::api::ContainerInfo;
 use allotment_images::apptainer::is_path;
+use allotment_images::name::NameError;
 use allotment_proto::allot::JobContainer;
 use allotment_proto::mesos;
 use allotment_proto::mesos::container_info::docker_info::{Network, PortMapping};
@@ -153,14 +154,39 @@ fn text(name: &str, text: String) -> mesos::Volume {
     }
 }
 
+/// Why a job's container settings are invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum JobContainerError {
+    #[error(transparent)]
+    Image(#[from] NameError),
+    #[error("service {service} has port {port}; use 1 to 65535")]
+    InvalidPort { service: String, port: u32 },
+    #[error(
+        "{path:?} is not a valid mount point in a container; give an absolute path without \
+         `..`"
+    )]
+    InvalidMountPoint { path: String },
+    #[error(
+        "{name:?} is not a valid network; use host, none, or a name of letters, digits and \
+         `-_.`"
+    )]
+    InvalidNetwork { name: String },
+    #[error(
+        "{name:?} is not a valid service name; use letters, digits and `_`, and do not start \
+         with a digit"
+    )]
+    InvalidServiceName { name: String },
+}
+
 /// Checks what anybody can send.
 ///
 /// # Errors
 /// What is wrong, and what to do.
-pub(super) fn check(container: &JobContainer) -> Result<(), String> {
+pub(super) fn check(container: &JobContainer) -> Result<(), JobContainerError> {
     if !is_path(&container.image) {
         let image: Result<allotment_images::Name, _> = container.image.parse();
-        image.map_err(|error| error.to_string())?;
+        image?;
     }
     container
         .network
@@ -172,46 +198,45 @@ pub(super) fn check(container: &JobContainer) -> Result<(), String> {
         check_service(&service.name)?;
         match service.container_port {
             1..=65535 => Ok(()),
-            port => Err(format!(
-                "service {} has port {port}; use 1 to 65535",
-                service.name
-            )),
+            port => Err(JobContainerError::InvalidPort {
+                service: service.name.clone(),
+                port,
+            }),
         }
     })
 }
 
 /// A folder of the container.
-pub(crate) fn check_place(path: &str) -> Result<(), String> {
+pub(crate) fn check_place(path: &str) -> Result<(), JobContainerError> {
     let inside = path.strip_prefix('/').unwrap_or_default();
     if is_inside(inside) && !path.contains('\0') {
         return Ok(());
     }
-    Err(format!(
-        "{path:?} is not a valid mount point in a container; give an absolute path without `..`"
-    ))
+    Err(JobContainerError::InvalidMountPoint {
+        path: path.to_owned(),
+    })
 }
 
 /// A name that the operators of agents gave a network.
-pub(crate) fn check_network(name: &str) -> Result<(), String> {
+pub(crate) fn check_network(name: &str) -> Result<(), JobContainerError> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if !name.is_empty() && name.chars().all(plain) {
         return Ok(());
     }
-    Err(format!(
-        "{name:?} is not a valid network; use host, none, or a name of letters, digits and `-_.`"
-    ))
+    Err(JobContainerError::InvalidNetwork {
+        name: name.to_owned(),
+    })
 }
 
 /// The name of a service, which begins that of an attribute.
-pub(crate) fn check_service(name: &str) -> Result<(), String> {
+pub(crate) fn check_service(name: &str) -> Result<(), JobContainerError> {
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
     if name.starts_with(|c: char| !c.is_ascii_digit()) && name.chars().all(plain) {
         return Ok(());
     }
-    Err(format!(
-        "{name:?} is not a valid service name; use letters, digits and `_`, and do not start \
-         with a digit"
-    ))
+    Err(JobContainerError::InvalidServiceName {
+        name: name.to_owned(),
+    })
 }
 
 /// Of the ports on offer those that a socket can be bound to.

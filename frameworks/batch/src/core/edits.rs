@@ -3,6 +3,7 @@
 use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use prost::Message as _;
 
+use super::error::InvalidQueueRequest;
 use super::event_log::Event;
 use super::job::{JobKey, State};
 use super::plugins::scheme;
@@ -81,7 +82,7 @@ pub(crate) fn applied(current: &JobSpec, changes: &JobSpec) -> JobSpec {
 }
 
 /// Validates changes, and turns attributes such as `Args` into the fields that they stand for.
-pub(super) fn checked(changes: JobSpec) -> Result<JobSpec, String> {
+pub(super) fn checked(changes: JobSpec) -> Result<JobSpec, InvalidQueueRequest> {
     let changes = edit::interpreted(changes)?;
     let other = JobSpec {
         executable: None,
@@ -113,11 +114,7 @@ pub(super) fn checked(changes: JobSpec) -> Result<JobSpec, String> {
         ..changes.clone()
     };
     if other != JobSpec::default() || changes == JobSpec::default() {
-        return Err(
-            "the request changes nothing, or a part of a job that is fixed at submission; remove \
-             the job and submit it again"
-                .to_owned(),
-        );
+        return Err(InvalidQueueRequest::NotEditable);
     }
     let anywhere = JobSpec {
         initial_dir: Some("/".to_owned()),
@@ -146,9 +143,10 @@ impl Core {
             edits.map_or(0, JobSpec::encoded_len) + changes.encoded_len() > EDITS_MAX
         };
         if let Some(key) = keys.iter().find(too_large) {
-            return Err(Refusal::Invalid(format!(
-                "the edits of job {key} would exceed {EDITS_MAX} bytes; keep large values in files"
-            )));
+            return Err(Refusal::Invalid(InvalidQueueRequest::EditsTooLarge {
+                job: *key,
+                max: EDITS_MAX,
+            }));
         }
         let (mut changed, mut unchanged) = (0, 0);
         for key in keys {

@@ -24,7 +24,11 @@ pub enum Request {
     /// [`Input::Submit`].
     Submit(SubmitJobsRequest),
     /// [`Input::Act`].
-    Act(Action, JobSelection, Option<String>),
+    Act {
+        action: Action,
+        selection: JobSelection,
+        reason: Option<String>,
+    },
     /// [`Input::Edit`].
     Edit(JobSelection, Box<JobSpec>),
     /// [`Input::SetAccount`].
@@ -39,7 +43,11 @@ impl Request {
             Self::Reserve(count) => Input::Reserve { ticket, count },
             Self::Dismiss(jobs) => Input::Dismiss { ticket, jobs },
             Self::Submit(request) => Input::Submit { ticket, request },
-            Self::Act(action, selection, reason) => Input::Act {
+            Self::Act {
+                action,
+                selection,
+                reason,
+            } => Input::Act {
                 ticket,
                 action,
                 selection,

@@ -281,7 +281,9 @@ impl Core {
                     tasks.push(task);
                     runs.push(run);
                 }
-                Err(problem) => return self.hold_ended(now, key, UNFILLED, 0, &problem),
+                Err(problem) => {
+                    return self.hold_ended(now, key, UNFILLED, 0, &problem.to_string());
+                }
             }
         }
         self.begin(now, key, runs);

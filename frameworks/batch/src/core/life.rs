@@ -117,7 +117,7 @@ impl Core {
                 }
                 Meaning::Exited(Exit::default(), None)
             }
-            Meaning::Hold(_, _, reason) if is_evicted => Meaning::Lost(reason),
+            Meaning::Hold { reason, .. } if is_evicted => Meaning::Lost(reason),
             meaning => meaning,
         };
         let Some(running) = self.jobs.get_mut(&key).and_then(Job::running_mut) else {
@@ -139,19 +139,28 @@ impl Core {
                 return self.on_exited(now, key, ending, update.sandbox);
             }
             // Input was to be fetched from an address that an earlier process gave out.
-            Meaning::Hold(codes::TRANSFER_INPUT, _, _) if running.run.launched < self.began => {
+            Meaning::Hold {
+                code: codes::TRANSFER_INPUT,
+                ..
+            } if running.run.launched < self.began => {
                 self.lose(
                     now,
                     key,
                     "the queue was restarted before its input was fetched",
                 );
             }
-            Meaning::Hold(codes::LIMIT, codes::LIMIT_MEMORY, reason)
-                if self.more_memory(key).is_some() =>
-            {
+            Meaning::Hold {
+                code: codes::LIMIT,
+                subcode: codes::LIMIT_MEMORY,
+                reason,
+            } if self.more_memory(key).is_some() => {
                 self.try_with_more_memory(now, key, &reason);
             }
-            Meaning::Hold(code, subcode, reason) => {
+            Meaning::Hold {
+                code,
+                subcode,
+                reason,
+            } => {
                 self.leave_run(key);
                 self.hold_ended(now, key, code, subcode, &reason);
             }
@@ -438,7 +447,12 @@ impl Core {
         job.exit = Some(exit);
         let (completions, size) = (job.completions, job.size);
         let verdict = self.on_exit(now, key, &spec, (exit, success));
-        if let Verdict::Hold(code, subcode, reason) = verdict {
+        if let Verdict::Hold {
+            code,
+            subcode,
+            reason,
+        } = verdict
+        {
             self.hold_ended(now, key, code, subcode, &reason);
         } else if verdict == Verdict::Again {
             let mut reason = match spec.max_retries {

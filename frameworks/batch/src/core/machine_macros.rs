@@ -3,11 +3,25 @@
 use allotment_classads::{Ad, Expression, Surroundings, Value};
 use allotment_proto::allot::JobSpec;
 
+/// A `$$(name)` that has neither a value nor a default.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "`$$({name})` is undefined on the matched machine; give a default, as in \
+     `$$({name}:none)`, or select machines that define it with `requirements`"
+)]
+pub(super) struct UndefinedMachineMacro {
+    name: String,
+}
+
 /// Fills them all in.
 ///
 /// # Errors
 /// The machine says nothing of that name, and no default was given.
-pub(super) fn fill(spec: &mut JobSpec, machine: &Ad, job: &Ad) -> Result<(), String> {
+pub(super) fn fill(
+    spec: &mut JobSpec,
+    machine: &Ad,
+    job: &Ad,
+) -> Result<(), UndefinedMachineMacro> {
     let lists = [&mut spec.arguments, &mut spec.transfer_input];
     let listed = lists.into_iter().flatten().flat_map(|list| &mut list.items);
     let variables = spec
@@ -30,7 +44,7 @@ pub(super) fn fill(spec: &mut JobSpec, machine: &Ad, job: &Ad) -> Result<(), Str
     Ok(())
 }
 
-fn filled(text: &str, machine: &Ad, job: &Ad) -> Result<String, String> {
+fn filled(text: &str, machine: &Ad, job: &Ad) -> Result<String, UndefinedMachineMacro> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("$$(") {
@@ -55,10 +69,9 @@ fn filled(text: &str, machine: &Ad, job: &Ad) -> Result<String, String> {
         match (value.unwrap_or(Value::Error), default) {
             (Value::Undefined | Value::Error, Some(default)) => out.push_str(default),
             (Value::Undefined | Value::Error, None) => {
-                return Err(format!(
-                    "`$$({inside})` is undefined on the matched machine; give a default, as in \
-                     `$$({inside}:none)`, or select machines that define it with `requirements`"
-                ));
+                return Err(UndefinedMachineMacro {
+                    name: inside.to_owned(),
+                });
             }
             (Value::Text(text), _) => out.push_str(&text),
             (value, _) => out.push_str(&value.to_string()),
@@ -83,6 +96,7 @@ mod tests {
         assert!(
             filled("$$(Site)", &machine, &job)
                 .unwrap_err()
+                .to_string()
                 .contains("default")
         );
     }

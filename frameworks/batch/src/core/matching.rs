@@ -15,6 +15,7 @@ use super::absence::is_relayed;
 use super::accounts::Rank;
 use super::ads::Facts;
 use super::autoclusters::Looked;
+use super::error::PrepareTaskError;
 use super::idle::Place;
 use super::job::{JobKey, Node, Run, Running, Size, State};
 use super::kept::{self, Access};
@@ -114,7 +115,7 @@ impl Core {
                     self.begin(now, key, vec![run]);
                     open.launch(task.into());
                 }
-                Err(problem) => self.hold_ended(now, key, UNFILLED, 0, &problem),
+                Err(problem) => self.hold_ended(now, key, UNFILLED, 0, &problem.to_string()),
             }
         }
     }
@@ -242,7 +243,7 @@ impl Core {
                     },
                 );
             }
-            Err(problem) => self.reply(ticket, Answer::Refused(Refusal::Invalid(problem))),
+            Err(problem) => self.reply(ticket, Answer::Refused(Refusal::Invalid(problem.into()))),
         }
     }
 
@@ -261,10 +262,10 @@ impl Core {
         key: JobKey,
         looked: &Looked<'_>,
         seat: Seat<'_>,
-    ) -> Result<(Task, Run), String> {
+    ) -> Result<(Task, Run), PrepareTaskError> {
         let (offer, nonce) = (looked.offer(), self.next_nonce());
         let found = self.jobs.get(&key).zip(self.clusters.get(&key.cluster));
-        let (job, cluster) = found.ok_or("it has left the queue")?;
+        let (job, cluster) = found.ok_or(PrepareTaskError::JobGone)?;
         let mut spec = spec::of_node(job.spec(key, cluster), seat.node);
         if !cluster.tables.is_empty() {
             check_spec(&spec)?;
@@ -297,7 +298,7 @@ impl Core {
         if !seat.hosts.is_empty() {
             id += &format!("-node{}", seat.node);
         }
-        let id = TaskId::parse(&id).map_err(|error| error.to_string())?;
+        let id = TaskId::parse(&id)?;
         let facts = Facts {
             key,
             cluster,

@@ -29,7 +29,11 @@ pub(super) enum Meaning {
     /// It ended by itself; and what the agent adds.
     Exited(Exit, Option<String>),
     /// It will not get better by running again.
-    Hold(u32, u32, String),
+    Hold {
+        code: u32,
+        subcode: u32,
+        reason: String,
+    },
     /// It is gone through no fault of its own.
     Lost(String),
 }
@@ -68,20 +72,30 @@ pub(super) fn meaning(
             Meaning::Exited(exit, None)
         }
         TaskState::TaskFailed => match (update.reason, exit) {
-            (Some(Reason::ContainerLimitationMemory), _) => {
-                Meaning::Hold(codes::LIMIT, codes::LIMIT_MEMORY, message())
-            }
-            (Some(Reason::ContainerLimitationDisk), _) => {
-                Meaning::Hold(codes::LIMIT, codes::LIMIT_DISK, message())
-            }
-            (Some(Reason::MaxCompletionTimeReached), _) => {
-                Meaning::Hold(codes::LIMIT, 0, message())
-            }
+            (Some(Reason::ContainerLimitationMemory), _) => Meaning::Hold {
+                code: codes::LIMIT,
+                subcode: codes::LIMIT_MEMORY,
+                reason: message(),
+            },
+            (Some(Reason::ContainerLimitationDisk), _) => Meaning::Hold {
+                code: codes::LIMIT,
+                subcode: codes::LIMIT_DISK,
+                reason: message(),
+            },
+            (Some(Reason::MaxCompletionTimeReached), _) => Meaning::Hold {
+                code: codes::LIMIT,
+                subcode: 0,
+                reason: message(),
+            },
             // No limit of its own: the machine was short of memory, and it was the victim.
             (Some(Reason::ContainerLimitation), _) => Meaning::Lost(message()),
             (Some(Reason::ContainerLaunchFailed), _) => {
                 let text = message();
-                Meaning::Hold(why_not_started(failed_step, &text, image), 0, text)
+                Meaning::Hold {
+                    code: why_not_started(failed_step, &text, image),
+                    subcode: 0,
+                    reason: text,
+                }
             }
             (_, Some(exit)) => {
                 // "Command exited with status 1; the disk of its sandbox is full, ..."
@@ -96,7 +110,11 @@ pub(super) fn meaning(
                 codes::IMAGE => codes::IMAGE,
                 _ => codes::CANNOT_START,
             };
-            Meaning::Hold(code, 0, text)
+            Meaning::Hold {
+                code,
+                subcode: 0,
+                reason: text,
+            }
         }
         // Not by us: a run that we kill is no longer current. Its agent is drained, or an operator
         // wanted the task away; who wants the job to stay away holds or removes it.

@@ -17,6 +17,7 @@
 //! - [`eviction`]: runs whose end is waited for; [`usage`]: what running jobs use.
 //! - `demand`: idle jobs as the master is told of them; `teams`: the role of an accounting group.
 //! - `unreachable`: the grace period of runs on unreachable agents.
+//! - `error`: why a job description is invalid.
 //! - [`framework`]: the queue as the SDK's runtime drives it.
 //! - `jobs`: all unfinished ones; `room`: what is left of an offer.
 //! - `gathering`: offers for a parallel job; `nodes`: how its nodes go and end.
@@ -38,6 +39,7 @@ pub mod chirp;
 pub(crate) mod container;
 mod demand;
 pub(crate) mod edits;
+mod error;
 pub mod event_log;
 pub mod eviction;
 pub mod factory;
@@ -92,6 +94,8 @@ use limits::Limits;
 use policies::Rounds;
 
 pub use autoclusters::{machine, scalar};
+pub use container::JobContainerError;
+pub use error::{InvalidQueueRequest, JobSpecError};
 pub(crate) use launch::is_of_run;
 pub use launch::{ARCHIVE, SPOOL_SCHEME};
 pub use record::{Durable, Record};
@@ -335,11 +339,11 @@ pub enum Answer {
 }
 
 /// Why a caller's request was refused.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum Refusal {
     /// The request makes no sense.
-    #[error("{0}")]
-    Invalid(String),
+    #[error(transparent)]
+    Invalid(InvalidQueueRequest),
     /// The cluster is there already.
     #[error("cluster {0} was already submitted; see `allot job list {0}`")]
     Exists(u32),

@@ -74,7 +74,7 @@ impl Core {
             _ if closing && update.sandbox.is_some() => {
                 return self.on_node_exited(now, key, update, killed);
             }
-            Meaning::Hold(..) | Meaning::Lost(_) if closing => {
+            Meaning::Hold { .. } | Meaning::Lost(_) if closing => {
                 self.on_node_done(now, key, &update.task)
             }
             _ if is_unknown && closing => self.on_node_done(now, key, &update.task),
@@ -82,10 +82,16 @@ impl Core {
             Meaning::Alive | Meaning::Waits(_) => {}
             Meaning::Started => self.on_node_started(now, key, &update.task),
             // Its addresses were those of an earlier process.
-            Meaning::Hold(codes::TRANSFER_INPUT, _, reason) if node.run.launched < began => {
-                self.lose(now, key, &reason)
-            }
-            Meaning::Hold(code, subcode, reason) => {
+            Meaning::Hold {
+                code: codes::TRANSFER_INPUT,
+                reason,
+                ..
+            } if node.run.launched < began => self.lose(now, key, &reason),
+            Meaning::Hold {
+                code,
+                subcode,
+                reason,
+            } => {
                 self.hold(now, key, code, subcode, &format!("node {number}: {reason}"));
             }
             Meaning::Lost(reason) => self.lose(now, key, &format!("node {number}: {reason}")),

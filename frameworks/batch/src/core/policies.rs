@@ -40,7 +40,11 @@ pub(super) struct Rounds {
 pub(super) enum Verdict {
     Leave,
     Again,
-    Hold(u32, u32, String),
+    Hold {
+        code: u32,
+        subcode: u32,
+        reason: String,
+    },
 }
 
 fn said<'a>(spec: &'a JobSpec, name: &str) -> Option<&'a str> {
@@ -91,7 +95,11 @@ impl Judge<'_> {
             _ => is_true(self.spec, name),
         };
         let subcode = self.number(&format!("{name}SubCode")).unwrap_or(0);
-        Verdict::Hold(BY_POLICY, subcode, reason)
+        Verdict::Hold {
+            code: BY_POLICY,
+            subcode,
+            reason,
+        }
     }
 }
 
@@ -313,7 +321,12 @@ impl Core {
             }
         }
         if judge.holds("PeriodicHold") {
-            if let Verdict::Hold(code, subcode, reason) = judge.held_by("PeriodicHold") {
+            if let Verdict::Hold {
+                code,
+                subcode,
+                reason,
+            } = judge.held_by("PeriodicHold")
+            {
                 self.hold(now, key, code, subcode, &reason);
             }
         } else if runs.is_some() && judge.holds("PeriodicVacate") {

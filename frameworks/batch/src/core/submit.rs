@@ -8,6 +8,7 @@ use allotment_proto::allot::{
 };
 use allotment_types::Timestamp;
 
+use super::error::{InvalidQueueRequest, JobSpecError};
 use super::event_log::Event;
 use super::factory::StoredFactory;
 use super::job::{JobKey, n_nodes};
@@ -27,12 +28,15 @@ pub const NODES_MAX: u32 = 512;
 impl Core {
     pub(super) fn on_reserve(&mut self, ticket: Ticket, count: u32) {
         if count == 0 || count > CLUSTERS_MAX {
-            let problem = format!("cannot reserve {count} clusters; request 1 to {CLUSTERS_MAX}");
+            let problem = InvalidQueueRequest::ReservationCount {
+                count,
+                max: CLUSTERS_MAX,
+            };
             return self.reply(ticket, Answer::Refused(Refusal::Invalid(problem)));
         }
         let first = self.next_cluster;
         let Some(next) = first.checked_add(count) else {
-            let problem = "cluster IDs are exhausted; start with a new data directory".to_owned();
+            let problem = InvalidQueueRequest::ReservationIdsExhausted;
             return self.reply(ticket, Answer::Refused(Refusal::Invalid(problem)));
         };
         self.next_cluster = next;
@@ -57,16 +61,17 @@ impl Core {
         now: Timestamp,
         request: SubmitJobsRequest,
     ) -> Result<Vec<SubmittedCluster>, Refusal> {
-        let invalid = |problem: String| Err(Refusal::Invalid(problem));
+        let invalid = |problem| Err(Refusal::Invalid(problem));
         let n = u32::try_from(request.clusters.len()).unwrap_or(u32::MAX);
         if n == 0 || n > CLUSTERS_MAX {
-            return invalid(format!(
-                "the request has {n} clusters; send 1 to {CLUSTERS_MAX}"
-            ));
+            return invalid(InvalidQueueRequest::ClusterCount {
+                n_clusters: n,
+                max: CLUSTERS_MAX,
+            });
         }
         let mut asked = 0u64;
         for cluster in &request.clusters {
-            check_cluster(cluster).map_err(Refusal::Invalid)?;
+            check_cluster(cluster).map_err(|error| Refusal::Invalid(error.into()))?;
             // A factory waits for room in the queue.
             if !spec::is_late(&cluster.template) {
                 let counts = cluster.procs.iter().map(|run| u64::from(run.count));
@@ -78,10 +83,7 @@ impl Core {
                 if self.clusters.contains_key(&id) {
                     return Err(Refusal::Exists(id));
                 }
-                return invalid(format!(
-                    "cluster ID {id} is not reserved, or its reservation expired; submit again \
-                     with a new one"
-                ));
+                return invalid(InvalidQueueRequest::NotReserved { id });
             }
         }
         let (held, max) = (self.jobs.len() as u64, self.settings.queue_max);
@@ -96,7 +98,7 @@ impl Core {
                     let id = self.next_cluster;
                     self.next_cluster = id
                         .checked_add(1)
-                        .ok_or_else(|| Refusal::Invalid("cluster IDs are exhausted".to_owned()))?;
+                        .ok_or(Refusal::Invalid(InvalidQueueRequest::ClusterIdsExhausted))?;
                     self.out
                         .persist
                         .push(Record::NextCluster(self.next_cluster));
@@ -169,28 +171,24 @@ impl Core {
 }
 
 /// Checks what the command line has checked already, because anybody can send a request.
-fn check_cluster(cluster: &ClusterSubmission) -> Result<(), String> {
+fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecError> {
     const NAME_MAX: usize = 1000;
     if cluster.owner.len() > NAME_MAX || cluster.batch_name.len() > NAME_MAX {
-        return Err(format!(
-            "owner and batch_name must not be longer than {NAME_MAX} bytes"
-        ));
+        return Err(JobSpecError::NameTooLong { max: NAME_MAX });
     }
     let jobs: u64 = cluster.procs.iter().map(|run| u64::from(run.count)).sum();
     if jobs == 0 || cluster.procs.iter().any(|run| run.count == 0) {
-        return Err("a cluster or one of its job ranges has no jobs".to_owned());
+        return Err(JobSpecError::NoJobs);
     }
     if jobs > u64::from(u32::MAX) {
-        return Err(format!(
-            "a cluster has {jobs} jobs, which exceeds the range of job IDs"
-        ));
+        return Err(JobSpecError::TooManyJobs { jobs });
     }
     let template = &cluster.template;
     if template.executable.as_deref().is_none_or(str::is_empty) && template.container.is_none() {
-        return Err("a job has no executable; specify the program to run".to_owned());
+        return Err(JobSpecError::NoExecutable);
     }
     if cluster.template.initial_dir.is_none() {
-        return Err("a job has no initial directory; give it as an absolute path".to_owned());
+        return Err(JobSpecError::NoInitialDirectory);
     }
     check_spec(&cluster.template)?;
     check_length(&cluster.template, &JobSpec::default())?;
@@ -198,16 +196,12 @@ fn check_cluster(cluster: &ClusterSubmission) -> Result<(), String> {
     for table in &cluster.tables {
         let procs = Table::new(table.clone())?.procs();
         if procs.start < end || u64::from(procs.end) > jobs {
-            return Err(
-                "job tables overlap or have more rows than the cluster has jobs".to_owned(),
-            );
+            return Err(JobSpecError::TablesOverlap);
         }
         end = procs.end;
         let marks = |pattern| table::marks(&spec::overlay(template, pattern));
         if table.patterns.iter().any(|p| marks(p) > MARKS_MAX) {
-            return Err(format!(
-                "a pattern of a job table has more than {MARKS_MAX} marks"
-            ));
+            return Err(JobSpecError::TooManyMarks);
         }
     }
     let changes = cluster.procs.iter().filter_map(|run| run.changes.as_ref());
@@ -219,7 +213,7 @@ fn check_cluster(cluster: &ClusterSubmission) -> Result<(), String> {
 }
 
 /// What no Linux program can be started with would be carried to an agent in vain.
-pub(super) fn check_length(changes: &JobSpec, template: &JobSpec) -> Result<(), String> {
+pub(super) fn check_length(changes: &JobSpec, template: &JobSpec) -> Result<(), JobSpecError> {
     /// `MAX_ARG_STRLEN`, with the NUL at the end.
     const ONE_MAX: usize = 128 * 1024 - 1;
     /// Three quarters of `_STK_LIM`: the most that any limit of the stack allows.
@@ -232,41 +226,39 @@ pub(super) fn check_length(changes: &JobSpec, template: &JobSpec) -> Result<(), 
     let mut all = 0;
     for argument in arguments.iter().flat_map(|list| &list.items) {
         if argument.len() > ONE_MAX {
-            return Err(format!(
-                "an argument is {} bytes and the Linux limit is {ONE_MAX}; put it in a file",
-                argument.len()
-            ));
+            return Err(JobSpecError::ArgumentTooLong {
+                len: argument.len(),
+                max: ONE_MAX,
+            });
         }
         all += argument.len() + 9;
     }
     for variable in variables.iter().flat_map(|list| &list.items) {
         let length = variable.name.len() + 1 + variable.value.len();
         if length > ONE_MAX {
-            return Err(format!(
-                "environment variable {} is {length} bytes and the Linux limit is {ONE_MAX}; put \
-                 it in a file",
-                variable.name
-            ));
+            return Err(JobSpecError::VariableTooLong {
+                name: variable.name.clone(),
+                len: length,
+                max: ONE_MAX,
+            });
         }
         all += length + 9;
     }
     if all > ALL_MAX {
-        return Err(format!(
-            "a job's arguments and environment total {all} bytes and the Linux limit is \
-             {ALL_MAX}; put them in files"
-        ));
+        return Err(JobSpecError::CommandTooLong {
+            len: all,
+            max: ALL_MAX,
+        });
     }
     Ok(())
 }
 
-fn check_nodes(spec: &JobSpec) -> Result<(), String> {
+fn check_nodes(spec: &JobSpec) -> Result<(), JobSpecError> {
     let (Some(parallel), Some(n)) = (&spec.parallel, n_nodes(spec)) else {
         return Ok(());
     };
     if n == 0 || n > NODES_MAX.into() || parallel.nodes.iter().any(|nodes| nodes.count == 0) {
-        return Err(format!(
-            "a parallel job has {n} nodes, or an empty node group; request 1 to {NODES_MAX}"
-        ));
+        return Err(JobSpecError::InvalidNodeCount { n_nodes: n });
     }
     let mut changes = parallel
         .nodes
@@ -275,7 +267,7 @@ fn check_nodes(spec: &JobSpec) -> Result<(), String> {
     changes.try_for_each(|changes| check_spec(changes).and_then(|()| check_length(changes, spec)))
 }
 
-pub(super) fn check_spec(spec: &JobSpec) -> Result<(), String> {
+pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
     const CPUS_MILLI_MAX: u64 = 1_000_000_000;
     const SIZE_MAX: u64 = 1_000_000_000_000;
     let lists = [
@@ -317,9 +309,7 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), String> {
     ];
     let mut all = listed.chain(pairs).chain(single.into_iter().flatten());
     if let Some(bad) = all.find(|text| text.contains('\0')) {
-        return Err(format!(
-            "{bad:?} contains a NUL byte, which cannot be passed to a program"
-        ));
+        return Err(JobSpecError::NulByte { text: bad.clone() });
     }
     let paths = [
         ("initial_dir", &spec.initial_dir),
@@ -334,23 +324,26 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), String> {
             && !path.is_empty()
             && !path.starts_with('/')
         {
-            return Err(format!("{name} {path:?} is not an absolute path"));
+            return Err(JobSpecError::RelativePath {
+                field: name,
+                path: path.clone(),
+            });
         }
     }
     check_nodes(spec)?;
     let is_place = |to: &str| to.starts_with('/') || plugins::scheme(to).is_some();
     if let Some(bad) = spec.output_destination.as_ref().filter(|to| !is_place(to)) {
-        return Err(format!(
-            "{bad:?} is not a valid output destination; use a URL or an absolute path"
-        ));
+        return Err(JobSpecError::InvalidOutputDestination {
+            destination: bad.clone(),
+        });
     }
     for asked in spec.resources.iter().flat_map(|list| &list.items) {
         let is_own = ["", "cpus", "mem", "disk", "gpus", "ports"].contains(&asked.name.as_str());
         if is_own || whole(&asked.value, 1000.0).is_none() {
-            return Err(format!(
-                "cannot request {:?} of resource {:?}",
-                asked.value, asked.name
-            ));
+            return Err(JobSpecError::InvalidResource {
+                amount: asked.value.clone(),
+                name: asked.name.clone(),
+            });
         }
     }
     let outputs = spec.transfer_output.iter().chain(&spec.checkpoint_files);
@@ -358,9 +351,7 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), String> {
         .flat_map(|list| &list.items)
         .find(|name| !is_inside(name))
     {
-        return Err(format!(
-            "output file {bad:?} is not a path inside the sandbox"
-        ));
+        return Err(JobSpecError::OutputOutsideSandbox { path: bad.clone() });
     }
     if let Some(environment) = &spec.environment
         && let Some(bad) = environment
@@ -368,10 +359,9 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), String> {
             .iter()
             .find(|v| v.name.is_empty() || v.name.contains('='))
     {
-        return Err(format!(
-            "{:?} is not a valid environment variable name",
-            bad.name
-        ));
+        return Err(JobSpecError::InvalidVariableName {
+            name: bad.name.clone(),
+        });
     }
     if let Some(container) = &spec.container {
         container::check(container)?;
@@ -381,36 +371,36 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), String> {
         .into_iter()
         .find(|remap| !is_inside(&remap.name) || !is_place(&remap.value))
     {
-        return Err(format!(
-            "cannot remap output file {:?} to {:?}; use a path inside the sandbox and an \
-             absolute destination",
-            bad.name, bad.value
-        ));
+        return Err(JobSpecError::InvalidRemap {
+            name: bad.name.clone(),
+            destination: bad.value.clone(),
+        });
     }
     if spec
         .cpus_milli
         .is_some_and(|n| n == 0 || n > CPUS_MILLI_MAX)
     {
-        return Err("a job's CPU request is zero or too large".to_owned());
+        return Err(JobSpecError::CpusOutOfRange);
     }
     if spec
         .memory_mib
         .is_some_and(|n| n == 0 || n > SIZE_MAX / 1024)
     {
-        return Err("a job's memory request is zero or too large".to_owned());
+        return Err(JobSpecError::MemoryOutOfRange);
     }
     let expressions = [&spec.policies, &spec.requests].into_iter().flatten();
     let expressions = expressions.flat_map(|list| list.items.iter().map(|one| &one.value));
     let wants = [&spec.requirements, &spec.rank].into_iter().flatten();
     for text in wants.chain(expressions) {
         if let Err(error) = text.parse::<Expression>() {
-            return Err(format!(
-                "{text:?} is not a valid ClassAd expression: {error}"
-            ));
+            return Err(JobSpecError::InvalidExpression {
+                text: text.clone(),
+                error,
+            });
         }
     }
     if spec.disk_kib.is_some_and(|n| n == 0 || n > SIZE_MAX) {
-        return Err("a job's disk request is zero or too large".to_owned());
+        return Err(JobSpecError::DiskOutOfRange);
     }
     Ok(())
 }

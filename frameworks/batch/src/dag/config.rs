@@ -4,25 +4,39 @@ use super::manager::Limits;
 use crate::submit::lines::shorten;
 use crate::submit::values::boolean;
 
+/// An invalid line of DAGMan settings. `text` is the shortened line.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DagConfigError {
+    #[error("line {line}: {text:?} is not of the form `NAME = value`")]
+    NotAssignment { line: usize, text: String },
+    #[error("line {line}: {text:?} needs a number; 0 for no limit")]
+    NotNumber { line: usize, text: String },
+    #[error("line {line}: {text:?} needs true or false")]
+    NotBoolean { line: usize, text: String },
+}
+
 /// Sets what the text says; the names of settings that have no effect.
 ///
 /// # Errors
 /// The line that makes no sense.
-pub fn apply(limits: &mut Limits, text: &str) -> Result<Vec<String>, String> {
+pub fn apply(limits: &mut Limits, text: &str) -> Result<Vec<String>, DagConfigError> {
     let mut others = Vec::new();
     for (line, number) in text.lines().map(str::trim).zip(1..) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let wrong = |what: &str| format!("line {number}: {:?} {what}", shorten(line));
         let (name, value) = line
             .split_once('=')
-            .ok_or_else(|| wrong("is not of the form `NAME = value`"))?;
+            .ok_or_else(|| DagConfigError::NotAssignment {
+                line: number,
+                text: shorten(line),
+            })?;
         let count = || {
-            value
-                .trim()
-                .parse()
-                .map_err(|_| wrong("needs a number; 0 for no limit"))
+            value.trim().parse().map_err(|_| DagConfigError::NotNumber {
+                line: number,
+                text: shorten(line),
+            })
         };
         match name.trim().to_ascii_uppercase().as_str() {
             "DAGMAN_MAX_JOBS_SUBMITTED" => limits.jobs = count()?,
@@ -30,11 +44,17 @@ pub fn apply(limits: &mut Limits, text: &str) -> Result<Vec<String>, String> {
             "DAGMAN_MAX_PRE_SCRIPTS" => limits.pre = count()?,
             "DAGMAN_MAX_POST_SCRIPTS" => limits.post = count()?,
             "DAGMAN_ALWAYS_RUN_POST" => {
-                limits.always_post = boolean(value).map_err(|_| wrong("needs true or false"))?
+                limits.always_post = boolean(value).map_err(|_| DagConfigError::NotBoolean {
+                    line: number,
+                    text: shorten(line),
+                })?
             }
             "DAGMAN_DEFAULT_APPEND_VARS" => {
                 limits.appends_variables =
-                    boolean(value).map_err(|_| wrong("needs true or false"))?
+                    boolean(value).map_err(|_| DagConfigError::NotBoolean {
+                        line: number,
+                        text: shorten(line),
+                    })?
             }
             other => others.push(other.to_owned()),
         }

@@ -459,7 +459,8 @@ impl Reader<'_> {
                 self.graph.inherited.extend(names.map(str::to_owned));
             }
             "ENV" if name.eq_ignore_ascii_case("SET") => {
-                let set = quote::environment(behind).map_err(|problem| place.wrong(problem))?;
+                let set =
+                    quote::environment(behind).map_err(|error| place.wrong(error.to_string()))?;
                 self.graph.environment.extend(set);
             }
             "ENV" => {

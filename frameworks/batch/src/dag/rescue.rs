@@ -70,11 +70,19 @@ pub fn text(file: &str, manager: &Manager) -> String {
     text
 }
 
+/// A line of a rescue file that marks no node of the DAG as done.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("line {line} does not refer to a node of this DAG; remove the file to start over")]
+pub struct RescueFileError {
+    /// Counted from 1.
+    pub line: usize,
+}
+
 /// Marks what a rescue file says is done.
 ///
 /// # Errors
 /// A line that is none, or a node that is not there (any more).
-pub fn apply(graph: &mut Graph, text: &str) -> Result<(), String> {
+pub fn apply(graph: &mut Graph, text: &str) -> Result<(), RescueFileError> {
     let mut names: std::collections::BTreeMap<String, usize> = std::collections::BTreeMap::new();
     for (at, node) in graph.nodes.iter().enumerate() {
         names.insert(node.name.clone(), at);
@@ -95,12 +103,7 @@ pub fn apply(graph: &mut Graph, text: &str) -> Result<(), String> {
             .get(name)
             .filter(|_| word.eq_ignore_ascii_case("DONE"));
         let node = at.and_then(|at| graph.nodes.get_mut(*at));
-        let node = node.ok_or_else(|| {
-            format!(
-                "line {number} does not refer to a node of this DAG; remove the file to start \
-                 over"
-            )
-        })?;
+        let node = node.ok_or(RescueFileError { line: number })?;
         node.done = true;
     }
     Ok(())

@@ -1,14 +1,31 @@
 //! Where jobs will write on this machine, looked at before there is anything to write.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use allotment_proto::allot::ClusterSubmission;
 
 use crate::owner;
 
+/// Why the owner of a job cannot write its event log or output.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OutputPathError {
+    #[error("cannot write the event log {path}: {error}; choose another `log`")]
+    EventLog { path: String, error: io::Error },
+    #[error("{path} is a directory; specify a file")]
+    IsDirectory { path: PathBuf },
+    #[error(
+        "directory {directory} for {path} not found; create it first, or submit with -spool \
+         from another machine"
+    )]
+    MissingDirectory { directory: PathBuf, path: PathBuf },
+    #[error(transparent)]
+    ActAsOwner(io::Error),
+}
+
 /// Refuses what cannot be written with the rights of the jobs' owner.
-pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), String> {
+pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), OutputPathError> {
     let template = &cluster.template;
     if template.spool.is_some() {
         return Ok(());
@@ -23,8 +40,9 @@ pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), String> {
         .flat_map(|spec| &spec.log)
         .chain(&template.dag_log);
     for log in logs.filter(absolute).collect::<BTreeSet<_>>() {
-        owner::append(template.user.as_ref(), log).map_err(|error| {
-            format!("cannot write the event log {log}: {error}; choose another `log`")
+        owner::append(template.user.as_ref(), log).map_err(|error| OutputPathError::EventLog {
+            path: log.clone(),
+            error,
         })?;
     }
     let outputs = specs.flat_map(|spec| spec.output.iter().chain(&spec.error));
@@ -34,21 +52,21 @@ pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), String> {
             .iter()
             .try_for_each(|path| check_place(Path::new(path))))
     };
-    owner::act_as(template.user.as_ref(), look).map_err(|error| error.to_string())?
+    owner::act_as(template.user.as_ref(), look).map_err(OutputPathError::ActAsOwner)?
 }
 
 /// Whether `path` has a folder to lie in, and is none itself.
-fn check_place(path: &Path) -> Result<(), String> {
+fn check_place(path: &Path) -> Result<(), OutputPathError> {
     if path.is_dir() {
-        return Err(format!("{} is a directory; specify a file", path.display()));
+        return Err(OutputPathError::IsDirectory {
+            path: path.to_owned(),
+        });
     }
     match path.parent() {
-        Some(folder) if !folder.is_dir() => Err(format!(
-            "directory {} for {} not found; create it first, or submit with -spool from another \
-             machine",
-            folder.display(),
-            path.display()
-        )),
+        Some(folder) if !folder.is_dir() => Err(OutputPathError::MissingDirectory {
+            directory: folder.to_owned(),
+            path: path.to_owned(),
+        }),
         _ => Ok(()),
     }
 }

@@ -137,7 +137,11 @@ impl Server {
         };
         let selection = self.own(&asker, request.selection).await?;
         let mut answer = self
-            .change(QueueRequest::Act(action, selection, request.reason))
+            .change(QueueRequest::Act {
+                action,
+                selection,
+                reason: request.reason,
+            })
             .await?;
         self.dismiss(&left).await?;
         answer.get_mut().changed += u32::try_from(left.len()).unwrap_or(0);
@@ -207,7 +211,7 @@ impl Batch for Server {
             let checked = request.clusters.iter().try_for_each(places::check);
             checked
                 .map(|()| request)
-                .map_err(Status::failed_precondition)
+                .map_err(|error| Status::failed_precondition(error.to_string()))
         })
         .await?;
         match self.ask(QueueRequest::Submit(request)).await? {

@@ -4,6 +4,7 @@ use allotment_classads::{Ad, Expression, Surroundings, Value};
 use allotment_proto::allot::{JobSpec, JobVariable, JobVariables, StringList};
 
 use super::commands::{self, Command, POLICIES, Verdict};
+use super::error::JobEditError;
 use super::job::RUNTIMES;
 use super::job::policies::limits;
 use super::lines::shorten;
@@ -38,24 +39,24 @@ const FIXED: [&str; 20] = [
 ///
 /// # Errors
 /// The attribute that cannot be changed or has an invalid value.
-pub fn interpreted(mut changes: JobSpec) -> Result<JobSpec, String> {
+pub fn interpreted(mut changes: JobSpec) -> Result<JobSpec, JobEditError> {
     let mut custom = Vec::new();
     for attribute in changes.attributes.take().unwrap_or_default().items {
         let JobVariable { name, value } = &attribute;
         let is_name = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         if !is_name {
-            return Err(format!(
-                "{:?} is not an attribute name; use letters, digits and `_`",
-                shorten(name)
-            ));
+            return Err(JobEditError::InvalidName {
+                name: shorten(name),
+            });
         }
         if FIXED.iter().any(|fixed| fixed.eq_ignore_ascii_case(name)) {
-            return Err(format!(
-                "the attribute {name} cannot be changed; remove the job and submit it again"
-            ));
+            return Err(JobEditError::FixedAttribute { name: name.clone() });
         }
-        let wrong = |problem| format!("{name}: {problem}");
+        let wrong = |error| JobEditError::Setting {
+            name: name.clone(),
+            error: Box::new(error),
+        };
         let is_part = set_text(&mut changes, name, value).map_err(wrong)?
             || set_other(&mut changes, name, value).map_err(wrong)?;
         if !is_part {
@@ -66,22 +67,23 @@ pub fn interpreted(mut changes: JobSpec) -> Result<JobSpec, String> {
     Ok(changes)
 }
 
-fn constant(value: &str) -> Result<Value, String> {
-    let parsed = value.parse::<Expression>().map_err(|error| {
-        let value = shorten(value);
-        format!("{value:?} is not a ClassAd expression: {error}; text needs double quotes")
-    })?;
+fn constant(value: &str) -> Result<Value, JobEditError> {
+    let parsed = value
+        .parse::<Expression>()
+        .map_err(|error| JobEditError::NotExpression {
+            value: shorten(value),
+            error,
+        })?;
     Ok(parsed.evaluate(&Ad::default(), None, &Surroundings::default()))
 }
 
 /// Applies an attribute that holds the job's program or files. False if `name` is none of them.
-pub(super) fn set_text(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, String> {
+pub(super) fn set_text(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, JobEditError> {
     let text = || match constant(value)? {
         Value::Text(text) => Ok(text.to_string()),
-        _ => Err(format!(
-            "{:?} is not a string; put it in double quotes, as in '\"text\"'",
-            shorten(value)
-        )),
+        _ => Err(JobEditError::TextNotQuoted {
+            value: shorten(value),
+        }),
     };
     let path = || {
         text().map(|path| {
@@ -122,11 +124,15 @@ pub(super) fn set_text(spec: &mut JobSpec, name: &str, value: &str) -> Result<bo
 }
 
 /// Applies a request, limit or policy. False if the attribute is to be stored as it is.
-fn set_other(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, String> {
+fn set_other(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, JobEditError> {
     let lower = name.to_ascii_lowercase();
     if let "requestcpus" | "requestmemory" | "requestdisk" | "jobprio" | "requirements" = &*lower {
         let part = changes([format!("{name}={value}").as_str()]);
-        let part = part.map_err(|problem| problem.replacen(&format!("{name}: "), "", 1))?;
+        let part = part.map_err(|error| match error {
+            // The caller adds the name.
+            JobEditError::Setting { error, .. } => *error,
+            other => other,
+        })?;
         *spec = super::spec::overlay(spec, &part);
         return Ok(true);
     }
@@ -135,10 +141,9 @@ fn set_other(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, String
     let count = |low| number(low, i32::MAX.into()).map(|n| u32::try_from(n).ok());
     let text = || match &constant {
         Value::Text(text) => Ok(&**text),
-        _ => Err(format!(
-            "{:?} is not a string; put it in double quotes",
-            shorten(value)
-        )),
+        _ => Err(JobEditError::NotString {
+            value: shorten(value),
+        }),
     };
     match lower.as_str() {
         "rank" => spec.rank = Some(value.to_owned()),
@@ -185,12 +190,15 @@ fn set_other(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, String
 ///
 /// # Errors
 /// The setting that cannot be changed or read, and what can.
-pub fn changes<'a>(settings: impl IntoIterator<Item = &'a str>) -> Result<JobSpec, String> {
+pub fn changes<'a>(settings: impl IntoIterator<Item = &'a str>) -> Result<JobSpec, JobEditError> {
     let mut spec = JobSpec::default();
     for setting in settings {
         let (name, value) = setting.split_once('=').unwrap_or((setting, ""));
         let (name, value) = (name.trim(), value.trim());
-        let wrong = |problem: String| format!("{name}: {problem}");
+        let wrong = |error| JobEditError::Setting {
+            name: name.to_owned(),
+            error: Box::new(JobEditError::Value(error)),
+        };
         match commands::judge(name) {
             Verdict::Known(Command::RequestCpus) => {
                 spec.cpus_milli = Some(cpus(value).map_err(wrong)?);
@@ -210,12 +218,9 @@ pub fn changes<'a>(settings: impl IntoIterator<Item = &'a str>) -> Result<JobSpe
                 spec.requirements = wanted;
             }
             _ => {
-                return Err(format!(
-                    "{:?} of a submitted job cannot be changed; change request_cpus, \
-                     request_memory, request_disk, requirements or priority, use condor_qedit, \
-                     or submit it again",
-                    shorten(name)
-                ));
+                return Err(JobEditError::FixedSetting {
+                    name: shorten(name),
+                });
             }
         }
     }
@@ -239,7 +244,7 @@ mod tests {
             ),
             ("request_memory=", "not a valid size"),
         ] {
-            let error = changes([setting]).unwrap_err();
+            let error = changes([setting]).unwrap_err().to_string();
             assert!(error.contains(part), "{error}");
         }
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use allotment_proto::allot::JobSpec;
 
+use super::error::SubmitFileError;
 use super::spec::NODE;
 use super::values::unquoted;
 use super::world::{Kind, World};
@@ -28,7 +29,7 @@ impl<'a> Files<'a> {
         }
     }
 
-    pub(super) fn folder(&mut self, folder: &str) -> Result<(), String> {
+    pub(super) fn folder(&mut self, folder: &str) -> Result<(), SubmitFileError> {
         if self.seen.contains(folder) || folder.contains(MARK) {
             return Ok(());
         }
@@ -37,12 +38,16 @@ impl<'a> Files<'a> {
                 self.seen.insert(folder.to_owned());
                 Ok(())
             }
-            Some(Kind::File) => Err(format!("{folder} is not a directory")),
-            None => Err(format!("directory {folder} not found; create it first")),
+            Some(Kind::File) => Err(SubmitFileError::NotDirectory {
+                path: folder.to_owned(),
+            }),
+            None => Err(SubmitFileError::DirectoryNotFound {
+                path: folder.to_owned(),
+            }),
         }
     }
 
-    pub(super) fn file(&mut self, path: &str) -> Result<(), String> {
+    pub(super) fn file(&mut self, path: &str) -> Result<(), SubmitFileError> {
         // Which file it is may be open until the job starts.
         let is_open = path.contains(NODE) || path.contains("$$(") || path.contains(MARK);
         if is_open || self.seen.contains(path) {
@@ -53,18 +58,24 @@ impl<'a> Files<'a> {
                 self.seen.insert(path.to_owned());
                 Ok(())
             }
-            Some(Kind::Directory) => Err(format!("{path} is a directory, not a file")),
-            None => Err(format!("file {path} not found")),
+            Some(Kind::Directory) => Err(SubmitFileError::NotFile {
+                path: path.to_owned(),
+            }),
+            None => Err(SubmitFileError::FileNotFound {
+                path: path.to_owned(),
+            }),
         }
     }
 
     /// A file that the job will write, with its folder.
-    pub(super) fn place(&mut self, path: &str) -> Result<(), String> {
+    pub(super) fn place(&mut self, path: &str) -> Result<(), SubmitFileError> {
         if let Some(folder) = Path::new(path).parent() {
             self.folder(&folder.to_string_lossy())?;
         }
         match self.world.kind(Path::new(path)) {
-            Some(Kind::Directory) => Err(format!("{path} is a directory; specify a file in it")),
+            Some(Kind::Directory) => Err(SubmitFileError::OutputIsDirectory {
+                path: path.to_owned(),
+            }),
             Some(Kind::File) | None => Ok(()),
         }
     }
@@ -90,16 +101,14 @@ impl<'a> Files<'a> {
     }
 
     /// A program that will be sent: one that the kernel can start.
-    pub(super) fn program(&mut self, path: &str) -> Result<(), String> {
+    pub(super) fn program(&mut self, path: &str) -> Result<(), SubmitFileError> {
         if self.seen.contains(path) {
             return Ok(());
         }
-        self.file(path).map_err(|problem| {
-            format!(
-                "{problem}; specify an existing program, or set transfer_executable = false when \
-                 the agents or the job's image have it"
-            )
-        })?;
+        self.file(path)
+            .map_err(|error| SubmitFileError::MissingProgram {
+                error: Box::new(error),
+            })?;
         // What cannot be read here may still be readable for those who run it.
         let head = self.world.head(Path::new(path), HEAD).unwrap_or_default();
         let problem = unstartable(path, &head);
@@ -111,7 +120,7 @@ impl<'a> Files<'a> {
 
     /// An input: an address, a file, or a folder, with a `/` at its end when only what is in it is
     /// meant.
-    pub(super) fn input(&mut self, folder: &str, item: &str) -> Result<String, String> {
+    pub(super) fn input(&mut self, folder: &str, item: &str) -> Result<String, SubmitFileError> {
         let item = unquoted(item);
         if let Some((scheme, _)) = item.split_once("://") {
             return match scheme.to_ascii_lowercase().as_str() {
@@ -130,13 +139,12 @@ impl<'a> Files<'a> {
 }
 
 /// Why the kernel will not start a script that was saved as other systems save theirs.
-fn unstartable(path: &str, head: &[u8]) -> Option<String> {
+fn unstartable(path: &str, head: &[u8]) -> Option<SubmitFileError> {
     let marked = [&b"\xEF\xBB\xBF#!"[..], b"\xFF\xFE#\0", b"\xFE\xFF\0#"];
     if marked.iter().any(|mark| head.starts_with(mark)) {
-        return Some(format!(
-            "{path} starts with a byte-order mark, so the kernel does not see its `#!`; save it \
-             as UTF-8 without one"
-        ));
+        return Some(SubmitFileError::ByteOrderMark {
+            path: path.to_owned(),
+        });
     }
     let line = head
         .strip_prefix(b"#!")?
@@ -144,8 +152,8 @@ fn unstartable(path: &str, head: &[u8]) -> Option<String> {
         .next()?;
     let interpreter = line.strip_suffix(b"\r")?;
     let interpreter = String::from_utf8_lossy(interpreter.trim_ascii()).into_owned();
-    Some(format!(
-        "{path} has Windows line endings, so the kernel would look for \"{interpreter}\\r\"; \
-         convert it with `dos2unix` or `sed -i 's/\\r$//' {path}`"
-    ))
+    Some(SubmitFileError::WindowsLineEndings {
+        path: path.to_owned(),
+        interpreter,
+    })
 }

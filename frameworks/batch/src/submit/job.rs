@@ -8,6 +8,8 @@ pub(super) mod parallel;
 pub(super) mod policies;
 mod transfers;
 
+use std::convert::Infallible;
+use std::fmt::Display;
 use std::path::Path;
 
 use allotment_proto::allot::{FileTransfer, JobSpec, JobVariable, JobVariables, StringList};
@@ -15,6 +17,7 @@ use allotment_proto::allot::{FileTransfer, JobSpec, JobVariable, JobVariables, S
 use super::SubmitError;
 use super::arith;
 use super::commands::Command;
+use super::error::{SubmitFileError, SubmitValueError};
 use super::files::Files;
 use super::macros::Macros;
 use super::quote;
@@ -51,11 +54,11 @@ impl Reader<'_, '_> {
         read.map_err(|error| self.wrong.push(error)).ok()
     }
 
-    fn refuse(&mut self, command: Command, problem: &str) {
+    fn refuse(&mut self, command: Command, problem: &(impl Display + ?Sized)) {
         self.refuse_as(command.names(), problem);
     }
 
-    fn refuse_as(&mut self, names: &[&str], problem: &str) {
+    fn refuse_as(&mut self, names: &[&str], problem: &(impl Display + ?Sized)) {
         let line = self.macros.line_of(names, self.line);
         let problem = format!("`{}`: {problem}", names.first().unwrap_or(&""));
         self.wrong.push(SubmitError::new(line, problem));
@@ -66,10 +69,10 @@ impl Reader<'_, '_> {
         self.keep(value).flatten()
     }
 
-    fn value<T>(
+    fn value<T, E: Display>(
         &mut self,
         command: Command,
-        read: impl FnOnce(&str) -> Result<T, String>,
+        read: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
         let text = self.text(command)?;
         read(&text)
@@ -78,10 +81,10 @@ impl Reader<'_, '_> {
     }
 
     /// A command without a [`Command`] of its own.
-    fn named<T>(
+    fn named<T, E: Display>(
         &mut self,
         names: &[&str],
-        read: impl FnOnce(&str) -> Result<T, String>,
+        read: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
         let text = self.macros.command(names);
         let text = self.keep(text).flatten()?;
@@ -173,7 +176,7 @@ impl<'a> Builder<'a> {
         }
         for (command, attribute) in super::commands::TEXT_ATTRIBUTES {
             let literal = |text: &str| {
-                Ok(format!(
+                Ok::<_, Infallible>(format!(
                     "\"{}\"",
                     unquoted(text).replace('\\', "\\\\").replace('"', "\\\"")
                 ))
@@ -184,7 +187,9 @@ impl<'a> Builder<'a> {
                     .map(|it| (attribute.to_owned(), it)),
             );
         }
-        if reader.named(&["remote_initialdir"], |_| Ok(())).is_some()
+        if reader
+            .named(&["remote_initialdir"], |_| Ok::<_, Infallible>(()))
+            .is_some()
             && spec.file_transfer() != FileTransfer::No
         {
             self.warn("`remote_initialdir` has no effect on a job that runs in a sandbox");
@@ -285,18 +290,19 @@ impl<'a> Builder<'a> {
         }
         spec.stream_output = reader.flag(&["stream_output", "streamout"]);
         spec.stream_error = reader.flag(&["stream_error", "streamerr"]);
-        let mut file = |command: Command, check: &mut dyn FnMut(&str) -> Result<(), String>| {
-            let path = reader.text(command)?;
-            let path = text(&Path::new(&folder).join(unquoted(&path)));
-            if path == "/dev/null" {
-                return None;
-            }
-            // Without its folder nothing is there, which was said.
-            if has_folder && let Err(problem) = check(&path) {
-                reader.refuse(command, &problem);
-            }
-            Some(path)
-        };
+        let mut file =
+            |command: Command, check: &mut dyn FnMut(&str) -> Result<(), SubmitFileError>| {
+                let path = reader.text(command)?;
+                let path = text(&Path::new(&folder).join(unquoted(&path)));
+                if path == "/dev/null" {
+                    return None;
+                }
+                // Without its folder nothing is there, which was said.
+                if has_folder && let Err(problem) = check(&path) {
+                    reader.refuse(command, &problem);
+                }
+                Some(path)
+            };
         let files = &mut self.files;
         spec.input = file(Command::Input, &mut |path| files.file(path));
         spec.output = file(Command::Output, &mut |path| files.place(path));
@@ -400,13 +406,10 @@ fn require(spec: &mut JobSpec, condition: &str) {
 }
 
 /// Files and folders that a job leaves.
-fn in_sandbox(value: &str) -> Result<StringList, String> {
+fn in_sandbox(value: &str) -> Result<StringList, SubmitValueError> {
     let items: Vec<String> = list(unquoted(value)).map(str::to_owned).collect();
     match items.iter().find(|name| !is_inside(name)) {
-        Some(bad) => Err(format!(
-            "{bad:?} is not a path inside the sandbox; use paths relative to the job's working \
-             directory"
-        )),
+        Some(bad) => Err(SubmitValueError::OutsideSandbox { path: bad.clone() }),
         None => Ok(StringList { items }),
     }
 }

@@ -5,6 +5,7 @@
 //! - `text`, `format`: what the functions do to texts and numbers.
 
 mod columns;
+mod error;
 mod expand;
 mod format;
 mod text;
@@ -328,7 +329,7 @@ impl<'w> Macros<'w> {
     pub fn expand(&self, text: &str, line: usize) -> Result<String, SubmitError> {
         *self.budget.borrow_mut() = EXPANSION_MAX;
         self.expand_at(text, 0)
-            .map_err(|problem| SubmitError::new(line, problem))
+            .map_err(|error| SubmitError::new(line, error.to_string()))
     }
 }
 

@@ -10,6 +10,7 @@
 //!   [`values`]: what its values mean.
 //! - `compact`: the jobs of a large `queue` statement as a [table](crate::table).
 //! - [`edit`]: changes to jobs that were submitted.
+//! - [`error`]: why a value, a file or an edit is invalid.
 //! - [`world`]: what a submit file may look at: variables, files, the date.
 //!
 //! Nothing here talks to a server; what a description asks is judged against the machine that
@@ -20,6 +21,7 @@ pub mod branches;
 pub mod commands;
 mod compact;
 pub mod edit;
+pub mod error;
 mod files;
 pub mod job;
 pub mod lines;
@@ -213,7 +215,8 @@ pub fn expand_as(
         ));
     }
     for cluster in &mut out.clusters {
-        job::parallel::unite(cluster).map_err(|problem| SubmitError::new(last_line, problem))?;
+        job::parallel::unite(cluster)
+            .map_err(|error| SubmitError::new(last_line, error.to_string()))?;
     }
     out.warnings.extend(macros.unused());
     out.warnings.dedup();

@@ -3,11 +3,13 @@
 //! Old: words between blanks, `\"` is a quote. New: the whole value in double quotes, single
 //! quotes group, a doubled quote of either kind stands for itself.
 
+use super::error::SubmitQuoteError;
+
 /// The words of an `arguments` value.
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn arguments(value: &str) -> Result<Vec<String>, String> {
+pub fn arguments(value: &str) -> Result<Vec<String>, SubmitQuoteError> {
     if let Some(inner) = new_syntax(value)? {
         return words(&inner);
     }
@@ -18,7 +20,7 @@ pub fn arguments(value: &str) -> Result<Vec<String>, String> {
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn environment(value: &str) -> Result<Vec<(String, String)>, String> {
+pub fn environment(value: &str) -> Result<Vec<(String, String)>, SubmitQuoteError> {
     let entries = match new_syntax(value)? {
         Some(inner) => words(&inner)?,
         None => value
@@ -30,16 +32,15 @@ pub fn environment(value: &str) -> Result<Vec<(String, String)>, String> {
     };
     let pair = |entry: String| match entry.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(format!(
-            "{entry:?} is not a valid environment variable; write NAME=value, or several as \
-             \"A=1 B='two words'\""
-        )),
+        _ => Err(SubmitQuoteError::InvalidVariable {
+            entry: entry.clone(),
+        }),
     };
     entries.into_iter().map(pair).collect()
 }
 
 /// What stands between the outer double quotes; `None` for the old syntax.
-fn new_syntax(value: &str) -> Result<Option<String>, String> {
+fn new_syntax(value: &str) -> Result<Option<String>, SubmitQuoteError> {
     let Some(rest) = value.strip_prefix('"') else {
         return Ok(None);
     };
@@ -59,15 +60,15 @@ fn new_syntax(value: &str) -> Result<Option<String>, String> {
         if after.is_empty() {
             return Ok(Some(inner));
         }
-        return Err(format!(
-            "{after:?} follows the closing double quote; write \"\" for a double quote inside"
-        ));
+        return Err(SubmitQuoteError::TextAfterQuote {
+            text: after.to_owned(),
+        });
     }
-    Err("the opening double quote is never closed".to_owned())
+    Err(SubmitQuoteError::UnclosedDoubleQuote)
 }
 
 /// Words between blanks, grouped by single quotes.
-fn words(inner: &str) -> Result<Vec<String>, String> {
+fn words(inner: &str) -> Result<Vec<String>, SubmitQuoteError> {
     let mut out = Vec::new();
     let mut word: Option<String> = None;
     let mut chars = inner.chars();
@@ -90,10 +91,7 @@ fn words(inner: &str) -> Result<Vec<String>, String> {
                 Some('\'') => break,
                 Some(c) => word.push(c),
                 None => {
-                    return Err(
-                        "a single quote is never closed; write '' for a quote inside quotes"
-                            .to_owned(),
-                    );
+                    return Err(SubmitQuoteError::UnclosedSingleQuote);
                 }
             }
         }
@@ -102,14 +100,10 @@ fn words(inner: &str) -> Result<Vec<String>, String> {
     Ok(out)
 }
 
-fn old_words(value: &str) -> Result<Vec<String>, String> {
+fn old_words(value: &str) -> Result<Vec<String>, SubmitQuoteError> {
     let unescaped = value.replace("\\\"", "\u{0}");
     if unescaped.contains('"') {
-        return Err(
-            "it contains an unescaped double quote; put the whole value in double quotes and \
-             double the inner ones, or write \\\""
-                .to_owned(),
-        );
+        return Err(SubmitQuoteError::UnescapedDoubleQuote);
     }
     Ok(unescaped
         .split_whitespace()

@@ -5,6 +5,7 @@ use allotment_proto::allot::FileTransfer;
 use allotment_types::resources::SizeSyntax;
 
 use super::arith;
+use super::error::SubmitValueError;
 use super::lines::shorten;
 
 pub(super) fn unquoted(value: &str) -> &str {
@@ -19,26 +20,24 @@ pub(super) fn list(value: &str) -> impl Iterator<Item = &str> {
         .filter(|item| !item.is_empty())
 }
 
-pub(crate) fn boolean(value: &str) -> Result<bool, String> {
+pub(crate) fn boolean(value: &str) -> Result<bool, SubmitValueError> {
     match value.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "t" | "y" | "1" => Ok(true),
         "false" | "no" | "f" | "n" | "0" => Ok(false),
-        _ => Err(format!(
-            "{:?} is invalid; expected true or false",
-            shorten(value)
-        )),
+        _ => Err(SubmitValueError::NotBoolean {
+            value: shorten(value),
+        }),
     }
 }
 
-pub(super) fn file_transfer(value: &str) -> Result<FileTransfer, String> {
+pub(super) fn file_transfer(value: &str) -> Result<FileTransfer, SubmitValueError> {
     match value.to_ascii_lowercase().as_str() {
         "yes" | "true" => Ok(FileTransfer::Yes),
         "no" | "false" => Ok(FileTransfer::No),
         "if_needed" | "automatic" => Ok(FileTransfer::IfNeeded),
-        _ => Err(format!(
-            "{:?} is invalid; expected YES, NO or IF_NEEDED",
-            shorten(value)
-        )),
+        _ => Err(SubmitValueError::InvalidFileTransfer {
+            value: shorten(value),
+        }),
     }
 }
 
@@ -50,48 +49,45 @@ pub(super) enum When {
     Success,
 }
 
-pub(super) fn when(value: &str) -> Result<When, String> {
+pub(super) fn when(value: &str) -> Result<When, SubmitValueError> {
     match value.to_ascii_lowercase().as_str() {
         "on_exit" => Ok(When::Exit),
         "on_exit_or_evict" => Ok(When::ExitOrEvict),
         "on_success" => Ok(When::Success),
-        _ => Err(format!(
-            "{:?} is invalid; expected ON_EXIT, ON_EXIT_OR_EVICT or ON_SUCCESS",
-            shorten(value)
-        )),
+        _ => Err(SubmitValueError::InvalidTransferTime {
+            value: shorten(value),
+        }),
     }
 }
 
 /// A ClassAd expression, as it was written; `None`: it says `nothing`.
-pub(super) fn expression(text: &str, nothing: &[&str]) -> Result<Option<String>, String> {
+pub(super) fn expression(text: &str, nothing: &[&str]) -> Result<Option<String>, SubmitValueError> {
     let text = text.trim();
     if nothing.iter().any(|known| text.eq_ignore_ascii_case(known)) {
         return Ok(None);
     }
     match text.parse::<Expression>() {
         Ok(_) => Ok(Some(text.to_owned())),
-        Err(error) => Err(format!(
-            "{:?} is not a valid ClassAd expression: {error}",
-            shorten(text)
-        )),
+        Err(error) => Err(SubmitValueError::InvalidExpression {
+            value: shorten(text),
+            error,
+        }),
     }
 }
 
 /// Thousandths of a core.
-pub(super) fn cpus(value: &str) -> Result<u64, String> {
+pub(super) fn cpus(value: &str) -> Result<u64, SubmitValueError> {
     const CPUS_MAX: f64 = 1_000_000.0;
     let number = arith::evaluate(value).map(arith::Number::as_f64);
-    let bad = || {
-        format!(
-            "{:?} is not a valid number of cores; write 1, 2 or 0.5",
-            shorten(value)
-        )
+    let bad = || SubmitValueError::InvalidCores {
+        value: shorten(value),
     };
     let number = number.ok_or_else(bad)?;
     if !(0.001..=CPUS_MAX).contains(&number) {
-        return Err(format!(
-            "{number} cores is out of range; use 0.001 to {CPUS_MAX}"
-        ));
+        return Err(SubmitValueError::CoresOutOfRange {
+            cores: number,
+            max: CPUS_MAX,
+        });
     }
     #[expect(
         clippy::cast_possible_truncation,
@@ -102,14 +98,10 @@ pub(super) fn cpus(value: &str) -> Result<u64, String> {
 }
 
 /// A size in units of `unit` KiB, rounded up.
-fn size(value: &str, unit: u64, least: f64) -> Result<u64, String> {
+fn size(value: &str, unit: u64, least: f64) -> Result<u64, SubmitValueError> {
     const SIZE_MAX: f64 = 1e12;
-    let bad = || {
-        format!(
-            "{:?} is not a valid size; write a number and K, M, G or T, for example 512 MB, or \
-             an expression",
-            shorten(value)
-        )
+    let bad = || SubmitValueError::InvalidSize {
+        value: shorten(value),
     };
     #[expect(clippy::cast_precision_loss, reason = "a power of two")]
     let unit = unit as f64 * 1024.0;
@@ -118,10 +110,9 @@ fn size(value: &str, unit: u64, least: f64) -> Result<u64, String> {
     let number = number.ok_or_else(bad)?;
     let size = (number * given_unit / unit).ceil();
     if number < 0.0 || !(least..=SIZE_MAX).contains(&size) {
-        return Err(format!(
-            "{:?} is out of range; use more than 0 and less than an exabyte",
-            shorten(value)
-        ));
+        return Err(SubmitValueError::SizeOutOfRange {
+            value: shorten(value),
+        });
     }
     #[expect(
         clippy::cast_possible_truncation,
@@ -144,15 +135,14 @@ pub fn whole(value: &str, parts: f64) -> Option<u64> {
 }
 
 /// An integer between two others; `1.0` is one, too.
-pub(super) fn integer(value: &str, low: i64, high: i64) -> Result<i64, String> {
+pub(super) fn integer(value: &str, low: i64, high: i64) -> Result<i64, SubmitValueError> {
     let number = arith::evaluate(value).filter(|number| number.as_f64().fract() == 0.0);
     let number = number.and_then(arith::Number::as_i64);
     let within = number.filter(|n| (low..=high).contains(n));
-    within.ok_or_else(|| {
-        format!(
-            "{:?} is not an integer from {low} to {high}",
-            shorten(value)
-        )
+    within.ok_or_else(|| SubmitValueError::InvalidInteger {
+        value: shorten(value),
+        low,
+        high,
     })
 }
 
@@ -160,11 +150,11 @@ pub(super) fn integer(value: &str, low: i64, high: i64) -> Result<i64, String> {
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn memory_mib(value: &str) -> Result<u64, String> {
+pub fn memory_mib(value: &str) -> Result<u64, SubmitValueError> {
     size(value, 1024, 1.0)
 }
 
 /// An amount of disk in KiB. Zero requests none.
-pub(super) fn disk_kib(value: &str) -> Result<u64, String> {
+pub(super) fn disk_kib(value: &str) -> Result<u64, SubmitValueError> {
     size(value, 1, 0.0)
 }

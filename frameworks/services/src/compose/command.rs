@@ -2,10 +2,11 @@
 
 use serde_json::{Value, json};
 
+use super::error::ComposeError;
 use super::fields::Fields;
 use super::service::Service;
 
-pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
+pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
     let mut args = Vec::new();
     if let Some(entrypoint) = words(f, "entrypoint")? {
         let mut entrypoint = entrypoint.into_iter();
@@ -20,7 +21,7 @@ pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), Stri
 }
 
 /// A list of words, or a string that is split into words.
-fn words(f: &mut Fields<'_>, key: &str) -> Result<Option<Vec<String>>, String> {
+fn words(f: &mut Fields<'_>, key: &str) -> Result<Option<Vec<String>>, ComposeError> {
     let words = f.take(key).map(|value| match &value {
         Value::Array(words) => words.iter().map(|word| f.text_of(key, word)).collect(),
         line => {

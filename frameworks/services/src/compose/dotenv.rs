@@ -7,6 +7,7 @@ use std::path::Path;
 use allotment_types::text;
 
 use super::Project;
+use super::error::{ComposeError, EnvEntryError, EnvFileError};
 use super::fields::{Fields, Notes};
 use super::variables::{Variables, filled};
 
@@ -15,7 +16,7 @@ pub(super) fn project(
     folder: &Path,
     given: &Variables,
     notes: &Notes,
-) -> Result<Variables, String> {
+) -> Result<Variables, EnvFileError> {
     let (path, mut variables) = (folder.join(".env"), Variables::new());
     // A directory of this name is usually a Python environment.
     if path.is_file() {
@@ -26,7 +27,10 @@ pub(super) fn project(
 }
 
 /// A service's environment: its `env_file`s in order, then `environment`.
-pub(super) fn service(f: &mut Fields<'_>, project: &Project<'_>) -> Result<Variables, String> {
+pub(super) fn service(
+    f: &mut Fields<'_>,
+    project: &Project<'_>,
+) -> Result<Variables, ComposeError> {
     let mut own = f.pairs("environment")?;
     for (name, value) in &mut own {
         if value.is_none() {
@@ -52,8 +56,12 @@ pub(super) fn service(f: &mut Fields<'_>, project: &Project<'_>) -> Result<Varia
         };
         let path = project.folder.join(path);
         if is_required || path.exists() {
-            read(&path, is_raw, &given, &mut env, f.notes)
-                .map_err(|why| format!("{}: {why}", f.at("env_file")))?;
+            read(&path, is_raw, &given, &mut env, f.notes).map_err(|error| {
+                ComposeError::EnvFile {
+                    key: f.at("env_file"),
+                    error,
+                }
+            })?;
         }
     }
     for (name, value) in own {
@@ -72,13 +80,18 @@ fn read(
     given: &Variables,
     env: &mut Variables,
     notes: &Notes,
-) -> Result<(), String> {
-    let failed = |why: &dyn std::fmt::Display| format!("cannot read {}: {why}", path.display());
-    let bytes = std::fs::read(path).map_err(|error| failed(&error))?;
+) -> Result<(), EnvFileError> {
+    let bytes = std::fs::read(path).map_err(|error| EnvFileError::Read {
+        path: path.to_owned(),
+        error,
+    })?;
     // Line ends inside quotes are part of the value, so UTF-8 is not normalized.
     let text = match std::str::from_utf8(&bytes) {
         Ok(text) if !text.contains('\0') => text.trim_start_matches('\u{feff}').into(),
-        _ => text::decode_with_comments(&bytes, "#").map_err(|error| failed(&error))?,
+        _ => text::decode_with_comments(&bytes, "#").map_err(|error| EnvFileError::Decode {
+            path: path.to_owned(),
+            error,
+        })?,
     };
     let mut known: Variables = env.clone().into_iter().chain(given.clone()).collect();
     let mut rest = text.trim_start();
@@ -96,9 +109,10 @@ fn read(
         } else {
             take_entry(&mut rest, &known, notes).map(Some)
         };
-        let entry = entry.map_err(|why| {
-            let line = text[..start].matches('\n').count() + 1;
-            failed(&format!("line {line}: {why}"))
+        let entry = entry.map_err(|error| EnvFileError::Entry {
+            path: path.to_owned(),
+            line: text[..start].matches('\n').count() + 1,
+            error,
         })?;
         if let Some((name, value)) = entry
             && let Some(value) = value.or_else(|| given.get(name).cloned())
@@ -124,7 +138,7 @@ fn take_entry<'a>(
     rest: &mut &'a str,
     known: &Variables,
     notes: &Notes,
-) -> Result<(&'a str, Option<String>), String> {
+) -> Result<(&'a str, Option<String>), EnvEntryError> {
     let exported = rest
         .strip_prefix("export")
         .filter(|after| after.starts_with([' ', '\t']));
@@ -136,7 +150,7 @@ fn take_entry<'a>(
             .chars()
             .all(|c| c.is_alphanumeric() || "_.-[]".contains(c))
     {
-        return Err("the variable's name is invalid; use letters, digits and `_.-`".to_owned());
+        return Err(EnvEntryError::InvalidName);
     }
     let Some(value) = after.strip_prefix(['=', ':']) else {
         *rest = after;
@@ -156,7 +170,7 @@ fn take_entry<'a>(
 }
 
 /// Takes a quoted string, which may have several lines. Only escaped quotes are resolved.
-fn take_quoted(rest: &mut &str, quote: char) -> Result<String, String> {
+fn take_quoted(rest: &mut &str, quote: char) -> Result<String, EnvEntryError> {
     let (mut value, mut chars) = (String::new(), rest[1..].chars());
     while let Some(c) = chars.next() {
         if c == quote {
@@ -169,7 +183,7 @@ fn take_quoted(rest: &mut &str, quote: char) -> Result<String, String> {
         }
         value.extend(escaped);
     }
-    Err(format!("the quote {quote} is not closed; close it"))
+    Err(EnvEntryError::UnclosedQuote { quote })
 }
 
 /// Resolves the escapes of a double-quoted value. `\$` becomes `$$` for the interpolation.

@@ -10,6 +10,8 @@ use std::time::Duration;
 use allotment_types::resources;
 use serde_json::{Map, Value};
 
+use super::error::ComposeError;
+
 /// The warnings of one conversion.
 #[derive(Debug, Default)]
 pub(super) struct Notes(RefCell<BTreeSet<String>>);
@@ -44,11 +46,16 @@ impl Drop for Fields<'_> {
 }
 
 impl<'a> Fields<'a> {
-    pub(super) fn new(at: String, value: Value, notes: &'a Notes) -> Result<Self, String> {
+    pub(super) fn new(at: String, value: Value, notes: &'a Notes) -> Result<Self, ComposeError> {
         let left = match value {
             Value::Object(left) => left,
             Value::Null => Map::new(),
-            other => return Err(format!("{at} is {other}; use a mapping")),
+            other => {
+                return Err(ComposeError::NotMapping {
+                    key: at,
+                    value: Box::new(other),
+                });
+            }
         };
         Ok(Self { at, left, notes })
     }
@@ -63,8 +70,12 @@ impl<'a> Fields<'a> {
     }
 
     /// The error for a value of the wrong form.
-    pub(super) fn wrong(&self, key: &str, value: &Value, expected: &str) -> String {
-        format!("{} has the value {value}; use {expected}", self.at(key))
+    pub(super) fn wrong(&self, key: &str, value: &Value, expected: &str) -> ComposeError {
+        ComposeError::InvalidValue {
+            key: self.at(key),
+            value: Box::new(value.clone()),
+            expected: expected.to_owned(),
+        }
     }
 
     /// Drops the remaining keys, after a note that covers them all.
@@ -89,7 +100,7 @@ impl<'a> Fields<'a> {
         key: &str,
         expected: &str,
         parse: impl Fn(&str) -> Option<T>,
-    ) -> Result<Option<T>, String> {
+    ) -> Result<Option<T>, ComposeError> {
         let read = self.take(key).map(|value| {
             let parsed = scalar(&value).and_then(|text| parse(&text));
             parsed.ok_or_else(|| self.wrong(key, &value, expected))
@@ -98,17 +109,17 @@ impl<'a> Fields<'a> {
     }
 
     /// A string that is not empty.
-    pub(super) fn text(&mut self, key: &str) -> Result<Option<String>, String> {
+    pub(super) fn text(&mut self, key: &str) -> Result<Option<String>, ComposeError> {
         let text = self.parsed(key, "a string", |text| Some(text.to_owned()))?;
         Ok(text.filter(|text| !text.is_empty()))
     }
 
-    pub(super) fn required(&mut self, key: &str) -> Result<String, String> {
+    pub(super) fn required(&mut self, key: &str) -> Result<String, ComposeError> {
         let text = self.text(key)?;
-        text.ok_or_else(|| format!("{} is missing; add it", self.at(key)))
+        text.ok_or_else(|| ComposeError::MissingKey { key: self.at(key) })
     }
 
-    pub(super) fn flag(&mut self, key: &str) -> Result<Option<bool>, String> {
+    pub(super) fn flag(&mut self, key: &str) -> Result<Option<bool>, ComposeError> {
         self.parsed(key, "true or false", |text| {
             match text.to_ascii_lowercase().as_str() {
                 "true" | "y" | "yes" | "on" => Some(true),
@@ -119,16 +130,16 @@ impl<'a> Fields<'a> {
     }
 
     /// A flag that is off by default.
-    pub(super) fn is_set(&mut self, key: &str) -> Result<bool, String> {
+    pub(super) fn is_set(&mut self, key: &str) -> Result<bool, ComposeError> {
         Ok(self.flag(key)? == Some(true))
     }
 
-    pub(super) fn number<T: FromStr>(&mut self, key: &str) -> Result<Option<T>, String> {
+    pub(super) fn number<T: FromStr>(&mut self, key: &str) -> Result<Option<T>, ComposeError> {
         self.parsed(key, "a valid number", |text| text.parse().ok())
     }
 
     /// A size in bytes. Zero and -1 mean no limit, like a missing key.
-    pub(super) fn bytes(&mut self, key: &str) -> Result<Option<u64>, String> {
+    pub(super) fn bytes(&mut self, key: &str) -> Result<Option<u64>, ComposeError> {
         let bytes = self.parsed(key, "a size such as 512m", |text| match text {
             "-1" => Some(0),
             text => text.parse().ok().or_else(|| resources::bytes(text)),
@@ -137,7 +148,7 @@ impl<'a> Fields<'a> {
     }
 
     /// A duration in seconds, rounded up.
-    pub(super) fn seconds(&mut self, key: &str) -> Result<Option<u64>, String> {
+    pub(super) fn seconds(&mut self, key: &str) -> Result<Option<u64>, ComposeError> {
         self.parsed(key, "a duration such as 1m30s", |text| {
             let text = if text == "0" { "0s" } else { text };
             let time = Duration::try_from(text.parse::<jiff::SignedDuration>().ok()?).ok()?;
@@ -153,29 +164,29 @@ impl<'a> Fields<'a> {
         }
     }
 
-    pub(super) fn texts(&mut self, key: &str) -> Result<Vec<String>, String> {
+    pub(super) fn texts(&mut self, key: &str) -> Result<Vec<String>, ComposeError> {
         let all = self.list(key);
         all.iter().map(|one| self.text_of(key, one)).collect()
     }
 
     /// A value of `key` that was already taken, as a string.
-    pub(super) fn text_of(&self, key: &str, value: &Value) -> Result<String, String> {
+    pub(super) fn text_of(&self, key: &str, value: &Value) -> Result<String, ComposeError> {
         scalar(value).ok_or_else(|| self.wrong(key, value, "a string"))
     }
 
     /// A value of `key` that was already taken, as a mapping.
-    pub(super) fn child(&self, key: &str, value: Value) -> Result<Self, String> {
+    pub(super) fn child(&self, key: &str, value: Value) -> Result<Self, ComposeError> {
         Self::new(self.at(key), value, self.notes)
     }
 
     /// A nested mapping, which is empty if the key is missing.
-    pub(super) fn inner(&mut self, key: &str) -> Result<Self, String> {
+    pub(super) fn inner(&mut self, key: &str) -> Result<Self, ComposeError> {
         let value = self.take(key).unwrap_or_default();
         self.child(key, value)
     }
 
     /// `{NAME: {…}}`, or `[NAME]` with empty mappings.
-    pub(super) fn named(&mut self, key: &str) -> Result<BTreeMap<String, Self>, String> {
+    pub(super) fn named(&mut self, key: &str) -> Result<BTreeMap<String, Self>, ComposeError> {
         let entries = self.entries(key, |name| (name, None))?.into_iter();
         let named = entries.map(|(name, value)| {
             let fields = self.child(&join(key, &name), value)?;
@@ -185,7 +196,10 @@ impl<'a> Fields<'a> {
     }
 
     /// `{NAME: VALUE}` or `[NAME=VALUE]`. A name may have no value.
-    pub(super) fn pairs(&mut self, key: &str) -> Result<BTreeMap<String, Option<String>>, String> {
+    pub(super) fn pairs(
+        &mut self,
+        key: &str,
+    ) -> Result<BTreeMap<String, Option<String>>, ComposeError> {
         let entries = self.entries(key, |text| {
             text.split_once('=')
                 .map_or((text, None), |(name, value)| (name, Some(value)))
@@ -202,7 +216,7 @@ impl<'a> Fields<'a> {
         &mut self,
         key: &str,
         split: fn(&str) -> (&str, Option<&str>),
-    ) -> Result<Vec<(String, Value)>, String> {
+    ) -> Result<Vec<(String, Value)>, ComposeError> {
         match self.take(key) {
             None => Ok(Vec::new()),
             Some(Value::Object(all)) => Ok(all.into_iter().collect()),

@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
+use super::error::ComposeError;
 use super::fields::Fields;
 
-pub(super) fn read(mut f: Fields<'_>) -> Result<Option<Value>, String> {
+pub(super) fn read(mut f: Fields<'_>) -> Result<Option<Value>, ComposeError> {
     let is_disabled = f.is_set("disable")?;
     // Without a test, the remaining keys adjust the image's own check, and are reported.
     let test = match f.take("test") {

@@ -5,11 +5,13 @@
 //!
 //! - `variables`, `dotenv`: interpolation, `.env` and `env_file`.
 //! - `fields`: typed access to a mapping.
+//! - `error`: why a file cannot be imported.
 //! - `service`: one service as an app.
 //! - `command`, `options`, `names`, `network`, `mounts`, `resources`, `health`: the parts of a service.
 
 mod command;
 mod dotenv;
+mod error;
 mod fields;
 mod health;
 mod mounts;
@@ -32,6 +34,10 @@ use serde_yaml_ng::Value as Yaml;
 use crate::core::json::BODY_LEN_MAX;
 use fields::{Fields, Notes};
 use variables::Variables;
+
+pub use error::{
+    ComposeError, ComposeSourceError, EnvEntryError, EnvFileError, InterpolationError,
+};
 
 /// The result of a conversion.
 #[derive(Debug)]
@@ -69,7 +75,7 @@ struct Project<'a> {
 ///
 /// # Errors
 /// A message that names the key.
-pub fn import(bytes: &[u8], around: &Around<'_>) -> Result<Imported, String> {
+pub fn import(bytes: &[u8], around: &Around<'_>) -> Result<Imported, ComposeError> {
     let notes = Notes::default();
     let mut file = parse(bytes)?;
     let mut variables = dotenv::project(around.folder, &around.variables, &notes)?;
@@ -99,11 +105,11 @@ pub fn import(bytes: &[u8], around: &Around<'_>) -> Result<Imported, String> {
     for (name, fields) in services {
         let service = service::read(&name, fields, &project)?;
         if let Some(other) = apps.insert(label(&name), service) {
-            return Err(format!(
-                "services.{name} and services.{} both become the app {}; rename one",
-                other.name,
-                label(&name)
-            ));
+            return Err(ComposeError::DuplicateApp {
+                service: name.clone(),
+                other: other.name,
+                app: label(&name),
+            });
         }
     }
     names::link(&mut apps, &notes);
@@ -118,19 +124,16 @@ pub fn import(bytes: &[u8], around: &Around<'_>) -> Result<Imported, String> {
     })
 }
 
-fn parse(bytes: &[u8]) -> Result<Value, String> {
+fn parse(bytes: &[u8]) -> Result<Value, ComposeError> {
     if bytes.len() > BODY_LEN_MAX {
-        return Err(format!(
-            "it has {} bytes, and the limit is {BODY_LEN_MAX}; split it into several files",
-            bytes.len()
-        ));
+        return Err(ComposeError::FileTooLarge { len: bytes.len() });
     }
-    let text = text::decode(bytes).map_err(|error| error.to_string())?;
-    let mut yaml: Yaml = serde_yaml_ng::from_str(&text).map_err(|error| error.to_string())?;
-    merge(&mut yaml).map_err(|error| error.to_string())?;
+    let text = text::decode(bytes)?;
+    let mut yaml: Yaml = serde_yaml_ng::from_str(&text)?;
+    merge(&mut yaml)?;
     match serde_json::to_value(yaml) {
         Ok(file) if file["services"].is_object() => Ok(file),
-        _ => Err("it has no `services` mapping, so it is not a Compose file".to_owned()),
+        _ => Err(ComposeError::NoServices),
     }
 }
 
@@ -150,7 +153,7 @@ fn project_name(
     around: &Around<'_>,
     variables: &Variables,
     notes: &Notes,
-) -> Result<String, String> {
+) -> Result<String, ComposeError> {
     variables::fill(&mut in_file, "name", variables, notes)?;
     let folder = around.folder.file_name().map(|name| name.to_string_lossy());
     let candidates = [
@@ -169,7 +172,7 @@ fn project_name(
 fn enabled<'a>(
     services: BTreeMap<String, Fields<'a>>,
     variables: &Variables,
-) -> Result<BTreeMap<String, Fields<'a>>, String> {
+) -> Result<BTreeMap<String, Fields<'a>>, ComposeError> {
     let active = variables.get("COMPOSE_PROFILES").map_or("", String::as_str);
     let is_active = |profile: &String| {
         let mut active = active.split(',').map(str::trim);
@@ -190,7 +193,7 @@ fn enabled<'a>(
 }
 
 /// Rejects a group that exceeds the request limit. Anchors can make a small file that large.
-pub fn check_len(group: &Value) -> Result<(), String> {
+pub fn check_len(group: &Value) -> Result<(), ComposeError> {
     let (len, n) = (
         group.to_string().len(),
         group["apps"].as_array().map_or(0, Vec::len),
@@ -198,10 +201,7 @@ pub fn check_len(group: &Value) -> Result<(), String> {
     if len <= BODY_LEN_MAX {
         return Ok(());
     }
-    Err(format!(
-        "its {n} services make a group of {len} bytes, and the limit is {BODY_LEN_MAX}; split it \
-         into several files"
-    ))
+    Err(ComposeError::GroupTooLarge { n_services: n, len })
 }
 
 /// A name as a part of an app's id.

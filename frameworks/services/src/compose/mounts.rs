@@ -5,6 +5,7 @@ use std::path::{Component, PathBuf};
 
 use serde_json::{Value, json};
 
+use super::error::{ComposeError, ComposeSourceError};
 use super::fields::{Fields, Notes};
 use super::service::Service;
 use super::{Project, label};
@@ -54,7 +55,7 @@ pub(super) struct NamedMount {
 }
 
 /// Whether something is managed outside the file, and its name there.
-fn identity(f: &mut Fields<'_>, key: &str, project: &str) -> Result<(bool, String), String> {
+fn identity(f: &mut Fields<'_>, key: &str, project: &str) -> Result<(bool, String), ComposeError> {
     let is_external = f.is_set("external")?;
     let name = f.text("name")?.unwrap_or_else(|| match is_external {
         true => key.to_owned(),
@@ -68,7 +69,7 @@ impl Storage {
         top: &mut Fields<'_>,
         group: &str,
         project: &str,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ComposeError> {
         let (mut volumes, mut files) = (BTreeMap::new(), BTreeMap::new());
         for (key, mut f) in top.named("volumes")? {
             f.allow("driver", &["local"]);
@@ -96,10 +97,7 @@ impl Storage {
                 } else if let Some(text) = f.text("content")? {
                     Source::Text(text)
                 } else {
-                    return Err(format!(
-                        "{} has no value; add `file` or `environment`",
-                        f.at("")
-                    ));
+                    return Err(ComposeError::NoSource { key: f.at("") });
                 };
                 files.insert((kind, key), File { path, source });
             }
@@ -155,7 +153,7 @@ pub(super) fn read(
     f: &mut Fields<'_>,
     project: &Project<'_>,
     service: &mut Service,
-) -> Result<(), String> {
+) -> Result<(), ComposeError> {
     for given in f.list("volumes") {
         let long = match &given {
             Value::String(short) => long_form(short)
@@ -189,7 +187,11 @@ pub(super) fn read(
             let value = file
                 .source
                 .value(project)
-                .map_err(|why| format!("{kind}.{name}: {why}"))?;
+                .map_err(|error| ComposeError::FileSource {
+                    kind,
+                    name: name.clone(),
+                    error,
+                })?;
             service
                 .secrets
                 .extend(value.map(|value| (file.path.clone(), value)));
@@ -204,27 +206,30 @@ pub(super) fn read(
 }
 
 impl Source {
-    fn value(&self, project: &Project<'_>) -> Result<Option<Vec<u8>>, String> {
+    fn value(&self, project: &Project<'_>) -> Result<Option<Vec<u8>>, ComposeSourceError> {
         let value = match self {
             Self::External => return Ok(None),
             Self::Text(text) => text.clone().into_bytes(),
             Self::Variable(name) => {
                 let value = project.variables.get(name).cloned();
                 value
-                    .ok_or_else(|| format!("the variable {name} is not set; set it"))?
+                    .ok_or_else(|| ComposeSourceError::UnsetVariable { name: name.clone() })?
                     .into_bytes()
             }
             Self::File(path) => {
                 let path = host_path(path, project)?;
-                std::fs::read(&path)
-                    .map_err(|error| format!("cannot read {}: {error}", path.display()))?
+                std::fs::read(&path).map_err(|error| ComposeSourceError::Read {
+                    path: path.clone(),
+                    error,
+                })?
             }
         };
         if value.is_empty() || value.len() > VALUE_MAX {
             let len = value.len();
-            return Err(format!(
-                "it has {len} bytes, and a secret has 1 to {VALUE_MAX}; use a volume instead"
-            ));
+            return Err(ComposeSourceError::InvalidSize {
+                len,
+                max: VALUE_MAX,
+            });
         }
         Ok(Some(value))
     }
@@ -257,7 +262,11 @@ fn long_form(short: &str) -> Option<Value> {
     (!source.is_empty()).then_some(long)
 }
 
-fn mount(mut f: Fields<'_>, project: &Project<'_>, service: &mut Service) -> Result<(), String> {
+fn mount(
+    mut f: Fields<'_>,
+    project: &Project<'_>,
+    service: &mut Service,
+) -> Result<(), ComposeError> {
     let target = f.required("target")?.trim_end_matches('/').to_owned();
     let is_read_only = f.is_set("read_only")?;
     f.inner("bind")?.allow("create_host_path", &["true"]);
@@ -313,12 +322,13 @@ fn mount(mut f: Fields<'_>, project: &Project<'_>, service: &mut Service) -> Res
 }
 
 /// An absolute path without `~`, `.` and `..`.
-fn host_path(given: &str, project: &Project<'_>) -> Result<PathBuf, String> {
+fn host_path(given: &str, project: &Project<'_>) -> Result<PathBuf, ComposeSourceError> {
     let path = match given.strip_prefix('~') {
         Some(rest) => {
             let home = project.variables.get("HOME");
-            let home =
-                home.ok_or_else(|| format!("{given} needs HOME; set it or write the full path"))?;
+            let home = home.ok_or_else(|| ComposeSourceError::NoHome {
+                path: given.to_owned(),
+            })?;
             PathBuf::from(format!("{home}/{rest}"))
         }
         None => project.folder.join(given),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::error::ComposeError;
 use super::fields::{Fields, Notes};
 use super::label;
 use super::service::Service;
@@ -22,7 +23,7 @@ impl Service {
 }
 
 /// Reads the names that do not depend on other services. `hostname` is read with the options.
-pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
+pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
     let own = service.name.clone();
     service.alias(f, "", &own);
     if let Some(name) = f.text("container_name")? {

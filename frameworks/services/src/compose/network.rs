@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use serde_json::{Value, json};
 
 use super::Project;
+use super::error::ComposeError;
 use super::fields::Fields;
 use super::service::Service;
 use crate::core::options::{PUBLISHED_MAX, Published};
@@ -50,7 +51,7 @@ impl Port {
 pub(super) fn declared(
     top: &mut Fields<'_>,
     project: &str,
-) -> Result<BTreeMap<String, bool>, String> {
+) -> Result<BTreeMap<String, bool>, ComposeError> {
     let mut networks = BTreeMap::from([("default".to_owned(), false)]);
     for (name, mut f) in top.named("networks")? {
         f.allow("name", &[&format!("{project}_{name}")]);
@@ -77,7 +78,7 @@ pub(super) fn read(
     f: &mut Fields<'_>,
     project: &Project<'_>,
     service: &mut Service,
-) -> Result<(), String> {
+) -> Result<(), ComposeError> {
     let mut joined = Vec::new();
     for (name, mut network) in f.named("networks")? {
         for alias in network.texts("aliases")? {
@@ -173,7 +174,7 @@ pub(super) fn read(
 }
 
 /// `[ADDRESS:][HOST:]CONTAINER[/PROTOCOL]` with numbers or ranges, or the long form.
-fn ports(f: &mut Fields<'_>) -> Result<Vec<Port>, String> {
+fn ports(f: &mut Fields<'_>) -> Result<Vec<Port>, ComposeError> {
     let mut ports = Vec::new();
     for given in f.list("ports") {
         let wrong = || f.wrong("ports", &given, "a port such as \"8080:80\"");
@@ -219,7 +220,7 @@ fn ports(f: &mut Fields<'_>) -> Result<Vec<Port>, String> {
 }
 
 /// Address, host port, container port and protocol. Missing parts are empty.
-fn parts(f: &Fields<'_>, port: &Value) -> Result<[String; 4], String> {
+fn parts(f: &Fields<'_>, port: &Value) -> Result<[String; 4], ComposeError> {
     if port.is_object() {
         let mut long = f.child("ports", port.clone())?;
         long.allow("mode", &["host", "ingress"]);

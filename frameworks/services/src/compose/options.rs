@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use allotment_images::run_options::{HOST_GATEWAY, RunOptions};
 use serde_json::Value;
 
+use super::error::ComposeError;
 use super::fields::{Fields, join};
 use super::service::Service;
 
@@ -31,7 +32,7 @@ const LIMITED: [(&str, &str); 3] = [
     ("security_opt", "security-opt"),
 ];
 
-pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
+pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
     for (key, name) in OPTIONS {
         for value in f.texts(key)?.iter().filter(|value| !value.is_empty()) {
             service.parameter(name, value);
@@ -62,7 +63,7 @@ pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), Stri
     devices(f, service)
 }
 
-fn hosts(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
+fn hosts(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
     let entries = f.entries("extra_hosts", |text| {
         let pair = text.split_once(['=', ':']);
         pair.map_or((text, None), |(host, address)| (host, Some(address)))
@@ -89,7 +90,7 @@ fn hosts(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
     Ok(())
 }
 
-fn ulimits(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
+fn ulimits(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
     for (name, limit) in f.entries("ulimits", |name| (name, None))? {
         let key = join("ulimits", &name);
         let value = if limit.is_object() {
@@ -103,7 +104,7 @@ fn ulimits(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
     Ok(())
 }
 
-fn devices(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
+fn devices(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
     for device in f.list("devices") {
         let (source, target, permissions) = if let Value::String(short) = &device {
             let mut parts = short.splitn(3, ':').map(str::to_owned);

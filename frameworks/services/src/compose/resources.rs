@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::error::ComposeError;
 use super::fields::Fields;
 use super::service::Service;
 
@@ -9,7 +10,7 @@ use super::service::Service;
 const DEFAULT_CPUS: f64 = 0.1;
 const DEFAULT_MIB: f64 = 512.0;
 
-pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), String> {
+pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
     let mut deploy = f.inner("deploy")?;
     deploy.allow("mode", &["replicated"]);
     if let Some(instances) = deploy.number::<u32>("replicas")?.or(f.number("scale")?) {
@@ -30,10 +31,13 @@ pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), Stri
         service.app[field] = json!(reservation.or(limit).unwrap_or(default));
         match (reservation, limit) {
             (Some(reservation), Some(limit)) if reservation > limit => {
-                return Err(format!(
-                    "{} reserves {reservation} {unit} but is limited to {limit}; raise the {what} limit",
-                    f.at("")
-                ));
+                return Err(ComposeError::ReservationAboveLimit {
+                    key: f.at(""),
+                    reservation,
+                    limit,
+                    unit,
+                    resource: what,
+                });
             }
             (Some(_), Some(limit)) => service.app["resourceLimits"][field] = json!(limit),
             (Some(_), None) => service.app["resourceLimits"][field] = json!("unlimited"),
@@ -56,17 +60,17 @@ pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), Stri
 }
 
 /// Zero means no limit.
-fn cores(f: &mut Fields<'_>) -> Result<Option<f64>, String> {
+fn cores(f: &mut Fields<'_>) -> Result<Option<f64>, ComposeError> {
     Ok(f.number("cpus")?.filter(|cpus: &f64| *cpus != 0.0))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "no memory has 2^53 MiB")]
-fn mib(f: &mut Fields<'_>, key: &str) -> Result<Option<f64>, String> {
+fn mib(f: &mut Fields<'_>, key: &str) -> Result<Option<f64>, ComposeError> {
     Ok(f.bytes(key)?.map(|bytes| bytes.div_ceil(1 << 20) as f64))
 }
 
 /// The number of GPUs in a list of device requests.
-fn gpus(f: &mut Fields<'_>, key: &str) -> Result<u32, String> {
+fn gpus(f: &mut Fields<'_>, key: &str) -> Result<u32, ComposeError> {
     let mut total = 0_u32;
     for request in f.list(key) {
         let mut request = f.child(
@@ -95,7 +99,7 @@ fn gpus(f: &mut Fields<'_>, key: &str) -> Result<u32, String> {
 }
 
 /// Converts the constraints `node.hostname == NAME` and `node.labels.KEY == VALUE`.
-fn placement(mut f: Fields<'_>, service: &mut Service) -> Result<(), String> {
+fn placement(mut f: Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
     let mut constraints = Vec::new();
     for text in f.texts("constraints")? {
         let (field, value) = text.split_once("==").unwrap_or_default();

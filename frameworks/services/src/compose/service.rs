@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use super::error::ComposeError;
 use super::fields::Fields;
 use super::mounts::NamedMount;
 use super::{Project, command, dotenv, health, label, mounts, names, network, options, resources};
@@ -59,7 +60,7 @@ pub(super) fn read(
     name: &str,
     mut f: Fields<'_>,
     project: &Project<'_>,
-) -> Result<Service, String> {
+) -> Result<Service, ComposeError> {
     let labels = f.pairs("labels")?.into_iter();
     let labels: BTreeMap<_, _> = labels
         .map(|(key, value)| (key, value.unwrap_or_default()))
@@ -106,15 +107,12 @@ pub(super) fn read(
     Ok(service)
 }
 
-fn image(f: &mut Fields<'_>) -> Result<Value, String> {
+fn image(f: &mut Fields<'_>) -> Result<Value, ComposeError> {
     let (is_built, extends) = (f.take("build").is_some(), f.take("extends").is_some());
     let Some(image) = f.text("image")? else {
         return Err(match extends {
-            true => format!("{} has no image, and `extends` {RESOLVE_FIRST}", f.at("")),
-            false => format!(
-                "{} has no image; build one, push it to a registry and set `image` to its name",
-                f.at("")
-            ),
+            true => ComposeError::ExtendsWithoutImage { key: f.at("") },
+            false => ComposeError::NoImage { key: f.at("") },
         });
     };
     if extends {
@@ -142,7 +140,7 @@ fn dependencies(
     f: &mut Fields<'_>,
     links: &[String],
     project: &Project<'_>,
-) -> Result<BTreeSet<String>, String> {
+) -> Result<BTreeSet<String>, ComposeError> {
     let mut names = Vec::new();
     for (name, mut how) in f.named("depends_on")? {
         if how.flag("required")? == Some(false) && !project.services.contains(&name) {
@@ -163,10 +161,10 @@ fn dependencies(
         names.extend(link.split(':').next().map(str::to_owned));
     }
     match names.iter().find(|name| !project.services.contains(*name)) {
-        Some(name) => Err(format!(
-            "{} depends on {name}, which is not an imported service; define it or enable its profile",
-            f.at("")
-        )),
+        Some(name) => Err(ComposeError::UnknownDependency {
+            key: f.at(""),
+            name: name.clone(),
+        }),
         None => Ok(names.iter().map(|name| label(name)).collect()),
     }
 }

@@ -9,7 +9,7 @@ const ENVIRONMENT: [(&str, &str); 3] = [("H", "from-shell"), ("EMPTY", ""), ("HO
 /// Stands for a case's directory in the recorded answers.
 const FOLDER: &str = "/PROJECT";
 
-fn read_in(folder: &Path, text: &str) -> Result<Imported, String> {
+fn read_in(folder: &Path, text: &str) -> Result<Imported, ComposeError> {
     let variables = ENVIRONMENT.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let around = Around {
         folder,
@@ -19,7 +19,7 @@ fn read_in(folder: &Path, text: &str) -> Result<Imported, String> {
     import(text.as_bytes(), &around)
 }
 
-fn read(text: &str) -> Result<Imported, String> {
+fn read(text: &str) -> Result<Imported, ComposeError> {
     read_in(Path::new("/srv/My Shop"), text)
 }
 
@@ -402,7 +402,7 @@ fn an_error_names_the_key() {
         ("services: {a: &a {b: *a}}", "recursion"),
         ("a: [", "line 2"),
     ] {
-        let error = read(text).unwrap_err();
+        let error = read(text).unwrap_err().to_string();
         assert!(error.contains(part), "{text}: {error}");
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use super::error::{ComposeError, InterpolationError};
 use super::fields::{Notes, join};
 
 pub(super) type Variables = BTreeMap<String, String>;
@@ -17,10 +18,14 @@ pub(super) fn fill(
     at: &str,
     variables: &Variables,
     notes: &Notes,
-) -> Result<(), String> {
+) -> Result<(), ComposeError> {
     match value {
         Value::String(text) => {
-            *text = filled(text, variables, notes).map_err(|why| format!("{at}: {why}"))?;
+            *text =
+                filled(text, variables, notes).map_err(|error| ComposeError::Interpolation {
+                    key: at.to_owned(),
+                    error,
+                })?;
             Ok(())
         }
         Value::Array(all) => all
@@ -34,13 +39,17 @@ pub(super) fn fill(
 }
 
 /// Interpolates one string.
-pub(super) fn filled(text: &str, variables: &Variables, notes: &Notes) -> Result<String, String> {
+pub(super) fn filled(
+    text: &str,
+    variables: &Variables,
+    notes: &Notes,
+) -> Result<String, InterpolationError> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('$') {
         out.push_str(before);
         if let Some(after) = after.strip_prefix('{') {
-            let end = closing(after).ok_or("`${` is not closed; write `$$` for a dollar sign")?;
+            let end = closing(after).ok_or(InterpolationError::UnclosedBrace)?;
             out.push_str(&braced(&after[..end], variables, notes)?);
             rest = &after[end + 1..];
         } else if let Some((name, after)) = split_name(after) {
@@ -84,8 +93,10 @@ fn closing(text: &str) -> Option<usize> {
     text.rfind('}')
 }
 
-fn braced(inner: &str, variables: &Variables, notes: &Notes) -> Result<String, String> {
-    let invalid = || format!("${{{inner}}} is not a valid variable; write `$$` for a dollar sign");
+fn braced(inner: &str, variables: &Variables, notes: &Notes) -> Result<String, InterpolationError> {
+    let invalid = || InterpolationError::InvalidVariable {
+        inner: inner.to_owned(),
+    };
     let (name, how) = split_name(inner).ok_or_else(invalid)?;
     if how.is_empty() {
         return Ok(value_of(name, variables, notes).to_owned());
@@ -99,7 +110,10 @@ fn braced(inner: &str, variables: &Variables, notes: &Notes) -> Result<String, S
     match (how.chars().next(), value) {
         (Some('+'), Some(_)) | (Some('-'), None) => other(),
         (Some('+'), None) => Ok(String::new()),
-        (Some('?'), None) => Err(format!("the variable {name} needs a value: {}", other()?)),
+        (Some('?'), None) => Err(InterpolationError::MissingValue {
+            name: name.to_owned(),
+            hint: other()?,
+        }),
         (Some('-' | '?'), Some(value)) => Ok(value.clone()),
         _ => Err(invalid()),
     }

@@ -157,7 +157,14 @@ struct StoredHome {
 #[serde(untagged)]
 enum StoredLeft {
     Agent(String),
-    InRole(String, String),
+    InRole(StoredLeftInRole),
+}
+
+/// Stored as the array `[agent, role]`, which a struct variant of an untagged enum cannot read.
+#[derive(Deserialize)]
+struct StoredLeftInRole {
+    agent: String,
+    role: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -552,7 +559,7 @@ impl Core {
         let id = InstanceId::parse(id).ok_or_else(|| bad(key, &"invalid instance id"))?;
         let (agent, role) = match read(key, value)? {
             StoredLeft::Agent(agent) => (agent, None),
-            StoredLeft::InRole(agent, role) => {
+            StoredLeft::InRole(StoredLeftInRole { agent, role }) => {
                 let role = Role::parse(&role).map_err(|e| bad(key, &e))?;
                 self.take_on_role(role.clone());
                 (agent, Some(role))

@@ -161,7 +161,8 @@ impl Service for Services {
             } => {
                 let registries = self.registries.clone();
                 context.spawn(async move {
-                    let digest = registries.digest(&image).await.inspect_err(|reason| {
+                    let digest = registries.digest(&image).await.inspect_err(|error| {
+                        let reason = error.to_string();
                         warn!(%app, image, reason, "cannot resolve the digest; using the tag");
                     });
                     let digest = digest.ok();

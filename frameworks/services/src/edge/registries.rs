@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_images::{Name, Tags};
+use allotment_images::name::NameError;
+use allotment_images::{Name, PullError, Tags};
 use tokio::sync::Semaphore;
 
 /// Questions under way at once: a group of thousands of apps must not take as many connections.
@@ -11,6 +12,19 @@ const QUESTIONS_MAX: usize = 32;
 
 /// A registry that is not reached from here must not hold up a deployment: agents may reach it.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a tag was not resolved to a digest.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DigestLookupError {
+    #[error("registry lookups are unavailable")]
+    Unavailable,
+    #[error(transparent)]
+    Name(#[from] NameError),
+    #[error("no response within {seconds} s")]
+    Timeout { seconds: u64 },
+    #[error(transparent)]
+    Registry(#[from] PullError),
+}
 
 /// Whoever can ask them, if anybody.
 #[derive(Debug, Clone)]
@@ -32,18 +46,17 @@ impl Registries {
     }
 
     /// The digest that an image has now, or why nobody says.
-    pub(super) async fn digest(&self, image: &str) -> Result<String, String> {
-        let tags = self
-            .tags
-            .as_ref()
-            .ok_or("registry lookups are unavailable")?;
-        let name: Name = image.parse().map_err(|error| format!("{error}"))?;
+    pub(super) async fn digest(&self, image: &str) -> Result<String, DigestLookupError> {
+        let tags = self.tags.as_ref().ok_or(DigestLookupError::Unavailable)?;
+        let name: Name = image.parse()?;
         let asked = tokio::time::timeout(TIMEOUT, async {
             let _turn = self.turns.acquire().await;
             tags.digest(&name).await
         })
         .await;
-        let digest = asked.map_err(|_| format!("no response within {} s", TIMEOUT.as_secs()))?;
-        digest.map_err(|error| error.to_string())
+        let digest = asked.map_err(|_| DigestLookupError::Timeout {
+            seconds: TIMEOUT.as_secs(),
+        })?;
+        Ok(digest?)
     }
 }

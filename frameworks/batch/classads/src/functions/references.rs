@@ -41,14 +41,16 @@ pub(crate) fn missing<'a>(
             Expression::Of(inside, _)
             | Expression::Unary(_, inside)
             | Expression::Group(inside) => (None, vec![inside]),
-            Expression::At(a, b) => (None, vec![a, b]),
+            Expression::At { of: a, index: b } => (None, vec![a, b]),
             Expression::Chain(first, rest) => (
                 None,
                 rest.iter().map(|(_, e)| e).chain([&**first]).collect(),
             ),
-            Expression::Choice(a, b, c) => {
-                (None, [&**a, &**c].into_iter().chain(b.as_deref()).collect())
-            }
+            Expression::Choice {
+                condition: a,
+                then: b,
+                otherwise: c,
+            } => (None, [&**a, &**c].into_iter().chain(b.as_deref()).collect()),
             Expression::Call(_, all) => (None, all.iter().collect()),
             Expression::List(all) => (None, all.iter().collect()),
             Expression::Ad(ad) => {

@@ -9,12 +9,13 @@ use allotment_proto::allot::{FileTransfer, JobContainer, JobService, JobSpec};
 
 use super::super::SubmitError;
 use super::super::commands::Command;
+use super::super::error::{SubmitImageError, SubmitValueError};
 use super::super::lines::shorten;
 use super::super::values::{boolean, integer, list, unquoted};
 use super::super::world::Kind;
 use super::parallel::PARALLEL;
 use super::{Builder, Reader, require, text};
-use crate::core::container::{check_network, check_place, check_service};
+use crate::core::container::{JobContainerError, check_network, check_place, check_service};
 use crate::core::outcome::is_inside;
 
 /// Commands that say something of a container alone.
@@ -137,7 +138,11 @@ impl Builder<'_> {
     }
 
     /// The name of an image in a registry, or the absolute path of a file or directory.
-    fn image_or_path(&self, reader: &mut Reader<'_, '_>, value: &str) -> Result<String, String> {
+    fn image_or_path(
+        &self,
+        reader: &mut Reader<'_, '_>,
+        value: &str,
+    ) -> Result<String, SubmitImageError> {
         let value = value.strip_prefix("file://").unwrap_or(value);
         if value.contains("://") {
             return image(value);
@@ -162,10 +167,9 @@ impl Builder<'_> {
     fn read_attribute(&self, reader: &mut Reader<'_, '_>, expression: &str) -> Option<String> {
         let image = match expression.parse() {
             Ok(Expression::Literal(Value::Text(value))) => self.image_or_path(reader, &value),
-            _ => Err(format!(
-                "{} is not a string; write the image's path in double quotes",
-                shorten(expression)
-            )),
+            _ => Err(SubmitImageError::NotString {
+                value: shorten(expression),
+            }),
         };
         image
             .map_err(|problem| reader.refuse_as(&SINGULARITY_IMAGE, &problem))
@@ -297,55 +301,51 @@ pub(super) fn number(universe: &str) -> Option<u32> {
     }
 }
 
-fn universe(value: &str) -> Result<Universe, String> {
+fn universe(value: &str) -> Result<Universe, SubmitValueError> {
     match value.to_ascii_lowercase().as_str() {
         "vanilla" | "5" => Ok(Universe::Vanilla),
         _ if number(value).is_some() => Ok(Universe::Vanilla),
         "docker" => Ok(Universe::Docker),
         "container" => Ok(Universe::Container),
-        _ => Err(format!(
-            "universe {:?} is not supported yet; vanilla, docker, container, java, parallel, local and scheduler are",
-            shorten(value)
-        )),
+        _ => Err(SubmitValueError::UnsupportedUniverse {
+            value: shorten(value),
+        }),
     }
 }
 
 /// The name of an image in a registry, `docker://` before it or not.
-fn image(value: &str) -> Result<String, String> {
+fn image(value: &str) -> Result<String, SubmitImageError> {
     let bare = match value.split_once("://") {
         Some((scheme, name)) if scheme.eq_ignore_ascii_case("docker") => name,
         Some(_) => {
-            return Err(format!(
-                "{value:?} is not in a container registry; use an image such as \
-                 docker://debian:12, or download it and specify the .sif file"
-            ));
+            return Err(SubmitImageError::UnsupportedScheme {
+                value: value.to_owned(),
+            });
         }
         None => value,
     };
     if is_sif(bare) {
-        return Err(format!(
-            "{bare:?} is an Apptainer image file; specify it in `container_image`, without \
-             docker://"
-        ));
+        return Err(SubmitImageError::SifInRegistry {
+            path: bare.to_owned(),
+        });
     }
     let known: Result<Name, _> = bare.parse();
-    known.map_err(|error| error.to_string())?;
+    known?;
     Ok(bare.to_owned())
 }
 
-fn always_pull(value: &str) -> Result<Option<bool>, String> {
+fn always_pull(value: &str) -> Result<Option<bool>, SubmitValueError> {
     match unquoted(value).to_ascii_lowercase().as_str() {
         "always" => Ok(Some(true)),
         "missing" => Ok(None),
-        _ => Err(format!(
-            "{:?} is invalid; expected `always` or `missing`",
-            shorten(value)
-        )),
+        _ => Err(SubmitValueError::InvalidPullPolicy {
+            value: shorten(value),
+        }),
     }
 }
 
 /// `None`: a network of the job's own, which is what it gets when nothing is said.
-fn network(value: &str) -> Result<Option<String>, String> {
+fn network(value: &str) -> Result<Option<String>, JobContainerError> {
     let name = unquoted(value);
     match name.to_ascii_lowercase().as_str() {
         "nat" | "bridge" => Ok(None),
@@ -354,7 +354,7 @@ fn network(value: &str) -> Result<Option<String>, String> {
     }
 }
 
-fn place(value: &str) -> Result<String, String> {
+fn place(value: &str) -> Result<String, JobContainerError> {
     let path = unquoted(value).trim();
     check_place(path)?;
     Ok(path.to_owned())

@@ -36,11 +36,18 @@ impl Builder<'_> {
     }
 }
 
+/// A cluster has both parallel and other jobs.
+#[derive(Debug, thiserror::Error)]
+#[error("a parallel job needs its own cluster; set `executable` again before other jobs")]
+pub(in crate::submit) struct MixedParallelCluster;
+
 /// Makes one job of a parallel cluster.
 ///
 /// # Errors
 /// It has other jobs, too.
-pub(in crate::submit) fn unite(cluster: &mut ClusterSubmission) -> Result<(), String> {
+pub(in crate::submit) fn unite(
+    cluster: &mut ClusterSubmission,
+) -> Result<(), MixedParallelCluster> {
     if cluster.template.parallel.is_none() {
         return Ok(());
     }
@@ -57,9 +64,7 @@ pub(in crate::submit) fn unite(cluster: &mut ClusterSubmission) -> Result<(), St
         }],
     ) {
         let mut spec = spec::of_proc(&cluster.template, run.changes.as_ref(), 0);
-        let own = spec.parallel.take().ok_or(
-            "a parallel job needs its own cluster; set `executable` again before other jobs",
-        )?;
+        let own = spec.parallel.take().ok_or(MixedParallelCluster)?;
         all.wait_for_all = all.wait_for_all.or(own.wait_for_all);
         all.nodes.push(ProcRun {
             count: own.nodes.iter().map(|nodes| nodes.count * run.count).sum(),

@@ -6,6 +6,7 @@ use allotment_classads::{Ad, Expression, Surroundings, Value};
 use allotment_proto::allot::{JobSpec, JobVariable, JobVariables};
 
 use super::super::commands::{Command, POLICIES, Verdict, judge};
+use super::super::error::SubmitValueError;
 use super::super::lines::shorten;
 use super::super::values::{
     boolean, cpus, disk_kib, expression, integer, list, memory_mib, unquoted, whole,
@@ -14,7 +15,11 @@ use super::{Builder, Reader, require, text, transfers, variables};
 use crate::core::outcome::is_inside;
 
 /// What a job asks for, by its attribute, and how it is read.
-type Asks = (Command, &'static str, fn(&str) -> Result<u64, String>);
+type Asks = (
+    Command,
+    &'static str,
+    fn(&str) -> Result<u64, SubmitValueError>,
+);
 
 const ASKS: [Asks; 3] = [
     (Command::RequestCpus, "RequestCpus", cpus),
@@ -296,7 +301,7 @@ fn also(policies: &mut Vec<(String, String)>, attribute: &str, condition: String
 }
 
 /// `sw_licence, db:2`: names, and how much of each a job takes.
-pub(in crate::submit) fn limits(value: &str) -> Result<Option<JobVariables>, String> {
+pub(in crate::submit) fn limits(value: &str) -> Result<Option<JobVariables>, SubmitValueError> {
     let mut items: Vec<JobVariable> = Vec::new();
     for item in list(unquoted(value)) {
         let (name, much) = item.split_once(':').unwrap_or((item, "1"));
@@ -304,11 +309,9 @@ pub(in crate::submit) fn limits(value: &str) -> Result<Option<JobVariables>, Str
         let proper = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
         let is_name = !name.is_empty() && name.chars().all(proper);
         if !is_name || whole(much, 1000.0).is_none() {
-            return Err(format!(
-                "{:?} is not a valid concurrency limit; list names with optional amounts, as in \
-                 `licence, db:2`",
-                shorten(item)
-            ));
+            return Err(SubmitValueError::InvalidConcurrencyLimit {
+                value: shorten(item),
+            });
         }
         items.push(JobVariable {
             name,

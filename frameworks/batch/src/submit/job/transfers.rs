@@ -5,6 +5,7 @@ use std::path::Path;
 use allotment_proto::allot::{FileTransfer, JobSpec};
 
 use super::super::commands::Command;
+use super::super::error::SubmitFileError;
 use super::super::lines::shorten;
 use super::super::values::{boolean, list, unquoted};
 use super::{Builder, Reader, in_sandbox, require, text, variables};
@@ -34,7 +35,7 @@ impl Builder<'_> {
             if scheme(&to).is_none() {
                 self.files.folder(&to)?;
             }
-            Ok(to)
+            Ok::<_, SubmitFileError>(to)
         });
         let own = reader.value(Command::TransferPlugins, |said| {
             self.own_plugins(said, spec)
@@ -86,15 +87,17 @@ impl Builder<'_> {
         &mut self,
         said: &str,
         spec: &mut JobSpec,
-    ) -> Result<Vec<(String, String)>, String> {
+    ) -> Result<Vec<(String, String)>, SubmitFileError> {
         let mut plugins = Vec::new();
         for pair in unquoted(said)
             .split(';')
             .filter(|pair| !pair.trim().is_empty())
         {
-            let (schemes, program) = pair.split_once('=').ok_or_else(|| {
-                format!("{:?} is not of the form `scheme = program`", shorten(pair))
-            })?;
+            let (schemes, program) =
+                pair.split_once('=')
+                    .ok_or_else(|| SubmitFileError::InvalidPlugin {
+                        value: shorten(pair),
+                    })?;
             let path = place(spec.initial_dir(), program.trim());
             self.files.file(&path)?;
             let name = format!("./{}", path.rsplit('/').next().unwrap_or_default());

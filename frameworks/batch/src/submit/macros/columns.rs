@@ -5,6 +5,7 @@
 use std::cell::{Cell, RefCell};
 
 use super::Macros;
+use super::error::MacroExpansionError;
 
 /// A reference that differs between jobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,8 +54,8 @@ impl Macros<'_> {
     pub(super) fn tracked(
         &self,
         reference: &str,
-        expand: impl FnOnce() -> Result<Option<String>, String>,
-    ) -> Result<Option<String>, String> {
+        expand: impl FnOnce() -> Result<Option<String>, MacroExpansionError>,
+    ) -> Result<Option<String>, MacroExpansionError> {
         let tracking = &self.tracking;
         if !tracking.is_on.get() {
             return expand();

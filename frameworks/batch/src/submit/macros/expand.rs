@@ -3,23 +3,26 @@
 use allotment_classads::{Ad, Expression, Surroundings, Value};
 
 use super::arith::{self, Number};
+use super::error::{MacroExpansionError, MacroFunctionError};
 use super::format::{format_int, format_real, format_text};
 use super::text::{Path, substr, unquote};
-use super::{DEPTH_MAX, EXPANSION_MAX, Macros, is_name, shorten};
+use super::{DEPTH_MAX, Macros, is_name, shorten};
 use crate::submit::spec::{NODE, PROC};
 
 impl Macros<'_> {
-    pub(super) fn expand_at(&self, text: &str, depth: usize) -> Result<String, String> {
+    pub(super) fn expand_at(
+        &self,
+        text: &str,
+        depth: usize,
+    ) -> Result<String, MacroExpansionError> {
         if depth > DEPTH_MAX {
-            return Err(
-                "a macro refers to itself through other macros; remove the cycle".to_owned(),
-            );
+            return Err(MacroExpansionError::Cycle);
         }
         {
             let mut budget = self.budget.borrow_mut();
-            *budget = budget.checked_sub(text.len() + 1).ok_or_else(|| {
-                format!("its macros expand to more than {EXPANSION_MAX} bytes; shorten them")
-            })?;
+            *budget = budget
+                .checked_sub(text.len() + 1)
+                .ok_or(MacroExpansionError::TooLarge)?;
         }
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
@@ -93,7 +96,7 @@ impl Macros<'_> {
     }
 
     /// `$(name)` or `$(name:default)`; `None` when what stands inside is no name.
-    fn variable(&self, inside: &str, depth: usize) -> Result<Option<String>, String> {
+    fn variable(&self, inside: &str, depth: usize) -> Result<Option<String>, MacroExpansionError> {
         let inside = if inside.contains('$') {
             self.expand_at(inside, depth + 1)?
         } else {
@@ -113,7 +116,7 @@ impl Macros<'_> {
     }
 
     /// The expanded value of a macro.
-    fn value(&self, name: &str, depth: usize) -> Result<Option<String>, String> {
+    fn value(&self, name: &str, depth: usize) -> Result<Option<String>, MacroExpansionError> {
         let key = name.to_ascii_lowercase();
         if let (Some(marks), "process" | "procid") = (self.marks.get(), key.as_str()) {
             self.marks.set(Some(marks + 1));
@@ -160,14 +163,23 @@ impl Macros<'_> {
     }
 
     /// The value of a macro, or the text itself when no macro has its name.
-    fn value_or_text(&self, text: &str, depth: usize) -> Result<String, String> {
+    fn value_or_text(&self, text: &str, depth: usize) -> Result<String, MacroExpansionError> {
         let text = self.expand_at(text.trim(), depth + 1)?;
         Ok(self.value(&text, depth)?.unwrap_or(text))
     }
 
     /// `$NAME(inside)`; `None` when there is no such function.
-    fn function(&self, name: &str, inside: &str, depth: usize) -> Result<Option<String>, String> {
-        let bad = |what: &str| format!("`${name}({})` {what}", shorten(inside));
+    fn function(
+        &self,
+        name: &str,
+        inside: &str,
+        depth: usize,
+    ) -> Result<Option<String>, MacroExpansionError> {
+        let bad = |error| MacroExpansionError::Function {
+            name: name.to_owned(),
+            arguments: shorten(inside),
+            error,
+        };
         let parts: Vec<&str> = inside.split(',').collect();
         let first = parts.first().copied().unwrap_or_default();
         let format = inside.split_once(',').map(|(_, format)| format);
@@ -187,8 +199,11 @@ impl Macros<'_> {
             }
             "INT" | "REAL" => {
                 let text = self.value_or_text(first, depth)?;
-                let number = arith::evaluate_any(&text)
-                    .ok_or_else(|| bad(&format!("is not a valid number: {:?}", shorten(&text))))?;
+                let number = arith::evaluate_any(&text).ok_or_else(|| {
+                    bad(MacroFunctionError::NotNumber {
+                        value: shorten(&text),
+                    })
+                })?;
                 let shown = if name == "INT" {
                     number
                         .as_i64()
@@ -196,7 +211,7 @@ impl Macros<'_> {
                 } else {
                     format_real(number, format)
                 };
-                shown.ok_or_else(|| bad("has a format that is not supported; use %d or %.2f"))?
+                shown.ok_or_else(|| bad(MacroFunctionError::UnsupportedNumberFormat))?
             }
             "STRING" => {
                 let text = self.value_or_text(first, depth)?;
@@ -205,20 +220,24 @@ impl Macros<'_> {
                     _ => unquote(&text).to_owned(),
                 };
                 format_text(&text, format.unwrap_or("%s"))
-                    .ok_or_else(|| bad("has a format that is not supported; use %s or %-8s"))?
+                    .ok_or_else(|| bad(MacroFunctionError::UnsupportedStringFormat))?
             }
             "CHOICE" => {
                 let index = self.value_or_text(first, depth)?;
                 let index = arith::evaluate_any(&index)
                     .and_then(Number::as_i64)
-                    .ok_or_else(|| bad(&format!("has the invalid index {:?}", shorten(&index))))?;
+                    .ok_or_else(|| {
+                        bad(MacroFunctionError::InvalidIndex {
+                            index: shorten(&index),
+                        })
+                    })?;
                 let choices = self.choices(parts.get(1..).unwrap_or_default(), depth)?;
                 let chosen = usize::try_from(index).ok().and_then(|i| choices.get(i));
                 chosen.cloned().ok_or_else(|| {
-                    bad(&format!(
-                        "selects index {index} of {} choices; indexes start at 0",
-                        choices.len()
-                    ))
+                    bad(MacroFunctionError::IndexOutOfRange {
+                        index,
+                        n_choices: choices.len(),
+                    })
                 })?
             }
             "RANDOM_CHOICE" => {
@@ -228,7 +247,7 @@ impl Macros<'_> {
                 let chosen = usize::try_from(at).ok().and_then(|i| choices.get(i));
                 chosen
                     .cloned()
-                    .ok_or_else(|| bad("has nothing to choose from"))?
+                    .ok_or_else(|| bad(MacroFunctionError::NoChoices))?
             }
             "RANDOM_INTEGER" => {
                 self.live_used.set(true);
@@ -240,16 +259,14 @@ impl Macros<'_> {
                 let (low, high, step) = match numbers.as_slice() {
                     [low, high] => (*low, *high, 1),
                     [low, high, step] => (*low, *high, *step),
-                    _ => return Err(bad("needs an integer minimum and maximum")),
+                    _ => return Err(bad(MacroFunctionError::MissingBounds)),
                 };
                 let choices = (step > 0 && low <= high)
                     .then(|| high.checked_sub(low))
                     .flatten()
                     .map(|span| span / step)
                     .and_then(|n| u64::try_from(n).ok()?.checked_add(1))
-                    .ok_or_else(|| {
-                        bad("needs a minimum that does not exceed the maximum, and a positive step")
-                    })?;
+                    .ok_or_else(|| bad(MacroFunctionError::InvalidRange))?;
                 let at = i64::try_from(self.world.random(choices)).unwrap_or(0);
                 low.saturating_add(at.saturating_mul(step)).to_string()
             }
@@ -259,7 +276,7 @@ impl Macros<'_> {
                 } else {
                     self.value(first.trim(), depth)?.unwrap_or_default()
                 };
-                let number = |at: usize| -> Result<Option<i64>, String> {
+                let number = |at: usize| -> Result<Option<i64>, MacroExpansionError> {
                     let Some(part) = parts.get(at) else {
                         return Ok(None);
                     };
@@ -267,9 +284,9 @@ impl Macros<'_> {
                     let number = arith::evaluate(&text).and_then(Number::as_i64);
                     number
                         .map(Some)
-                        .ok_or_else(|| bad("needs integers for start and length"))
+                        .ok_or_else(|| bad(MacroFunctionError::InvalidSubstring))
                 };
-                let start = number(1)?.ok_or_else(|| bad("needs a start index"))?;
+                let start = number(1)?.ok_or_else(|| bad(MacroFunctionError::MissingStart))?;
                 substr(&text, start, number(2)?)
             }
             "BASENAME" | "DIRNAME" => {
@@ -293,7 +310,8 @@ impl Macros<'_> {
             "EVAL" => {
                 let text = self.value_or_text(inside, depth)?;
                 let expression = text.parse::<Expression>();
-                let expression = expression.map_err(|error| bad(&error.to_string()))?;
+                let expression =
+                    expression.map_err(|error| bad(MacroFunctionError::Expression(error)))?;
                 match expression.evaluate(&Ad::default(), None, &Surroundings::default()) {
                     Value::Text(text) => text.to_string(),
                     value => value.to_string(),
@@ -304,7 +322,7 @@ impl Macros<'_> {
     }
 
     /// The items of `$CHOICE`: written out, or the list that one macro holds.
-    fn choices(&self, parts: &[&str], depth: usize) -> Result<Vec<String>, String> {
+    fn choices(&self, parts: &[&str], depth: usize) -> Result<Vec<String>, MacroExpansionError> {
         if let [one] = parts {
             let name = self.expand_at(one.trim(), depth + 1)?;
             if let Some(list) = self.value(&name, depth)? {

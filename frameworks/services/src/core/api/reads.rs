@@ -69,7 +69,7 @@ impl Core {
         let selector = label
             .map(Selector::parse)
             .transpose()
-            .map_err(|sentence| Answer::refuse(422, sentence))?;
+            .map_err(|error| Answer::refuse(422, error.to_string()))?;
         let holds = |part: Option<&str>, text: &str| {
             part.is_none_or(|part| text.to_lowercase().contains(&part.to_lowercase()))
         };

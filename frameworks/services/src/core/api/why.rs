@@ -78,7 +78,10 @@ impl Lack {
         let judged = app.constraints.iter().map(|c| c.judge(&room.place, peers));
         Self {
             shortfalls,
-            constraint: judged.filter_map(Result::err).next(),
+            constraint: judged
+                .filter_map(Result::err)
+                .next()
+                .map(|violation| violation.to_string()),
         }
     }
 

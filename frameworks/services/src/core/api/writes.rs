@@ -116,7 +116,7 @@ impl Core {
         for (i, map) in objects(body)?.into_iter().enumerate() {
             let text = map.get("id").and_then(Value::as_str).unwrap_or_default();
             let read = AppId::parse(text)
-                .map_err(|e| Answer::invalid("/id", e))
+                .map_err(|e| Answer::invalid("/id", e.to_string()))
                 .and_then(|id| {
                     if !named.insert(id.clone()) {
                         return Err(Answer::invalid("/id", format!("{id} is listed twice")));
@@ -155,7 +155,7 @@ impl Core {
         let id = match AppId::parse(id) {
             Ok(id) => id,
             Err(_) if must_exist => return Err(Answer::no_app(id)),
-            Err(sentence) => return Err(Answer::invalid("/id", sentence)),
+            Err(error) => return Err(Answer::invalid("/id", error.to_string())),
         };
         let existed = self.apps.contains_key(&id);
         let empty = Map::new();

@@ -2,6 +2,8 @@
 //!
 //! Operators follow Marathon; GROUP_BY is told in `spread`.
 
+mod error;
+
 use std::collections::BTreeMap;
 
 use allotment_framework_sdk::{Attribute, AttributeValue};
@@ -10,6 +12,8 @@ use regex::Regex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::core::spread::{Spread, groups};
+
+pub use error::{ConstraintParseError, ConstraintViolation};
 
 /// How a field is judged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +93,7 @@ impl Constraint {
     ///
     /// # Errors
     /// A sentence when the operator is unknown, its value is missing, superfluous or malformed.
-    pub fn new(parts: &[String]) -> Result<Self, String> {
+    pub fn new(parts: &[String]) -> Result<Self, ConstraintParseError> {
         let (field, operator, value) = match parts {
             [field, operator] => (field, operator, None),
             // Marathon 0.x prints `["hostname", "UNIQUE", ""]`.
@@ -98,52 +102,55 @@ impl Constraint {
             }
             [field, operator, value] => (field, operator, Some(value.clone())),
             _ => {
-                return Err(format!(
-                    "a constraint has 2 or 3 parts, [field, operator, value?], not {}",
-                    parts.len()
-                ));
+                return Err(ConstraintParseError::PartCount {
+                    n_parts: parts.len(),
+                });
             }
         };
         if field.is_empty() {
-            return Err("the field is empty; use hostname or an agent attribute".to_owned());
+            return Err(ConstraintParseError::EmptyField);
         }
-        let operator = Operator::parse(operator).ok_or_else(|| {
-            format!(
-                "operator {operator:?} is unknown; use one of UNIQUE, CLUSTER, GROUP_BY, \
-                 MAX_PER, LIKE, UNLIKE, IS"
-            )
-        })?;
+        let operator =
+            Operator::parse(operator).ok_or_else(|| ConstraintParseError::UnknownOperator {
+                operator: operator.clone(),
+            })?;
         let mut regex = None;
         match (operator, &value) {
-            (Operator::Unique, Some(_)) => return Err("UNIQUE takes no value".to_owned()),
+            (Operator::Unique, Some(_)) => return Err(ConstraintParseError::UniqueWithValue),
             (Operator::Unique, None) | (Operator::Cluster, _) | (Operator::GroupBy, None) => {}
             (Operator::GroupBy, Some(text)) => {
                 if text.parse::<u32>().is_err() && text != EACH_ITS_OWN {
-                    return Err(format!("GROUP_BY takes a number, not {text:?}"));
+                    return Err(ConstraintParseError::GroupByNotNumber {
+                        value: text.clone(),
+                    });
                 }
             }
             (Operator::MaxPer, Some(text)) if text.parse::<u32>().is_ok() => {}
-            (Operator::MaxPer, _) => return Err("MAX_PER needs a number as its value".to_owned()),
+            (Operator::MaxPer, _) => return Err(ConstraintParseError::MaxPerNotNumber),
             (Operator::Like | Operator::Unlike, Some(text)) => {
                 let built = regex::RegexBuilder::new(&format!("^(?:{text})$"))
                     .size_limit(REGEX_LEN_MAX)
                     .build()
-                    .map_err(|e| format!("{text:?} is not a valid regular expression: {e}"))?;
+                    .map_err(|error| ConstraintParseError::InvalidRegex {
+                        pattern: text.clone(),
+                        error,
+                    })?;
                 regex = Some(built);
             }
             (Operator::Like | Operator::Unlike, None) => {
-                return Err(format!(
-                    "{} needs a regular expression as its value",
-                    operator.name()
-                ));
+                return Err(ConstraintParseError::MissingRegex {
+                    operator: operator.name(),
+                });
             }
             (Operator::Is, Some(text)) => {
                 let plain = |c: char| c.is_ascii_alphanumeric() || "_/.-".contains(c);
                 if !text.chars().all(plain) {
-                    return Err(format!("IS takes letters, digits and `_/.-`, not {text:?}"));
+                    return Err(ConstraintParseError::InvalidIsValue {
+                        value: text.clone(),
+                    });
                 }
             }
-            (Operator::Is, None) => return Err("IS needs a value".to_owned()),
+            (Operator::Is, None) => return Err(ConstraintParseError::MissingIsValue),
         }
         Ok(Self {
             field: field.clone(),
@@ -180,29 +187,33 @@ impl Constraint {
     ///
     /// # Errors
     /// What stands against it, in words.
-    pub fn judge(&self, place: &Place, peers: &Peers<'_>) -> Result<(), String> {
+    pub fn judge<'a>(
+        &'a self,
+        place: &'a Place,
+        peers: &'a Peers<'_>,
+    ) -> Result<(), ConstraintViolation<'a>> {
         let value = place.get(&self.field);
         let Some(value) = value else {
             return match self.operator {
                 Operator::Unlike => Ok(()),
-                _ => Err(format!("the agent has no attribute {:?}", self.field)),
+                _ => Err(ConstraintViolation::MissingAttribute { field: &self.field }),
             };
         };
         let groups = groups(&peers.places, &self.field);
         let here = groups.get(value).copied().unwrap_or(0);
         let field = &self.field;
         match self.operator {
-            Operator::Unique if here > 0 => Err(format!(
-                "an instance is already on {field} {value} and {field} must be UNIQUE"
-            )),
+            Operator::Unique if here > 0 => Err(ConstraintViolation::NotUnique { field, value }),
             Operator::Unique => Ok(()),
             Operator::Cluster => {
                 let wanted = self.value.as_deref().filter(|v| !v.is_empty());
                 let wanted = wanted.or_else(|| groups.keys().next().copied());
                 match wanted {
-                    Some(wanted) if wanted != value => Err(format!(
-                        "{field} is {value} and all instances must run on {wanted}"
-                    )),
+                    Some(wanted) if wanted != value => Err(ConstraintViolation::OutsideCluster {
+                        field,
+                        value,
+                        wanted,
+                    }),
                     _ => Ok(()),
                 }
             }
@@ -211,26 +222,31 @@ impl Constraint {
                 if here < most {
                     Ok(())
                 } else {
-                    Err(format!(
-                        "{here} instances are on {field} {value} and MAX_PER is {most}"
-                    ))
+                    Err(ConstraintViolation::MaxPerReached {
+                        field,
+                        value,
+                        n_instances: here,
+                        max: most,
+                    })
                 }
             }
             Operator::GroupBy if self.is_spread() => peers.spread.judge(field, value, here),
             Operator::GroupBy if here == 0 => Ok(()),
-            Operator::GroupBy => Err(format!("{field} {value} already has an instance")),
+            Operator::GroupBy => Err(ConstraintViolation::ValueInUse { field, value }),
             Operator::Like => match &self.regex {
                 Some(regex) if regex.is_match(value) => Ok(()),
-                _ => Err(format!(
-                    "{field} is {value}, which is not LIKE {}",
-                    self.value.as_deref().unwrap_or_default()
-                )),
+                _ => Err(ConstraintViolation::NotLike {
+                    field,
+                    value,
+                    pattern: self.value.as_deref().unwrap_or_default(),
+                }),
             },
             Operator::Unlike => match &self.regex {
-                Some(regex) if regex.is_match(value) => Err(format!(
-                    "{field} is {value}, which must be UNLIKE {}",
-                    self.value.as_deref().unwrap_or_default()
-                )),
+                Some(regex) if regex.is_match(value) => Err(ConstraintViolation::NotUnlike {
+                    field,
+                    value,
+                    pattern: self.value.as_deref().unwrap_or_default(),
+                }),
                 _ => Ok(()),
             },
             Operator::Is => {
@@ -238,7 +254,11 @@ impl Constraint {
                 if same_text_or_number(wanted, value) {
                     Ok(())
                 } else {
-                    Err(format!("{field} is {value}, not {wanted}"))
+                    Err(ConstraintViolation::NotEqual {
+                        field,
+                        value,
+                        wanted,
+                    })
                 }
             }
         }
@@ -396,7 +416,7 @@ pub struct Peers<'a> {
 mod tests {
     use super::*;
 
-    fn constraint(parts: &[&str]) -> Result<Constraint, String> {
+    fn constraint(parts: &[&str]) -> Result<Constraint, ConstraintParseError> {
         let parts: Vec<String> = parts.iter().map(|p| (*p).to_owned()).collect();
         Constraint::new(&parts)
     }
@@ -413,8 +433,8 @@ mod tests {
             places: places.iter().collect(),
             spread: Spread::default(),
         };
-        let judged = constraint(parts).unwrap().judge(&place(here), &peers);
-        judged.is_ok()
+        let (constraint, here) = (constraint(parts).unwrap(), place(here));
+        constraint.judge(&here, &peers).is_ok()
     }
 
     #[test]

@@ -18,6 +18,24 @@ pub(in crate::core) fn uuid(random: &mut Random) -> String {
         .to_string()
 }
 
+/// Why a path is not a valid app or group id.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AppPathError {
+    #[error("must name an app; `/` is the root group")]
+    Root,
+    #[error("must not end in `{name}`, which is reserved by the REST API")]
+    ReservedName { name: String },
+    #[error("has {len} bytes; the limit is {APP_ID_LEN_MAX}")]
+    TooLong { len: usize },
+    #[error(
+        "must fully match regular expression \
+         '^(([a-z0-9]|[a-z0-9][a-z0-9\\-]*[a-z0-9])\\.)*([a-z0-9]|[a-z0-9][a-z0-9\\-]*[a-z0-9])$' \
+         in every part between slashes; {segment:?} does not"
+    )]
+    InvalidSegment { segment: String },
+}
+
 /// An app's absolute path, `/shop/web`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AppId(Arc<str>);
@@ -27,18 +45,18 @@ impl AppId {
     ///
     /// # Errors
     /// A sentence when it breaks Marathon's rules for app ids.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, AppPathError> {
         let path = text.strip_prefix('/').unwrap_or(text);
         let path = path.strip_suffix('/').unwrap_or(path);
         if path.is_empty() {
-            return Err("must name an app; `/` is the root group".to_owned());
+            return Err(AppPathError::Root);
         }
         check_path(path)?;
         let last = path.rsplit('/').next().unwrap_or_default();
         if matches!(last, "restart" | "tasks" | "versions") {
-            return Err(format!(
-                "must not end in `{last}`, which is reserved by the REST API"
-            ));
+            return Err(AppPathError::ReservedName {
+                name: last.to_owned(),
+            });
         }
         Ok(Self(format!("/{path}").into()))
     }
@@ -96,7 +114,7 @@ impl GroupId {
     ///
     /// # Errors
     /// A sentence when it breaks Marathon's rules for ids.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, AppPathError> {
         let path = text.strip_prefix('/').unwrap_or(text);
         if path.is_empty() {
             return Ok(Self::root());
@@ -174,21 +192,17 @@ fn lies_below(path: &str, group: &str) -> bool {
 }
 
 /// The rules for all paths, without the leading slash.
-fn check_path(path: &str) -> Result<(), String> {
+fn check_path(path: &str) -> Result<(), AppPathError> {
     if path.len() >= APP_ID_LEN_MAX {
-        return Err(format!(
-            "has {} bytes; the limit is {APP_ID_LEN_MAX}",
-            path.len() + 1
-        ));
+        return Err(AppPathError::TooLong {
+            len: path.len() + 1,
+        });
     }
     for segment in path.split('/') {
         if !segment.split('.').all(is_label) {
-            return Err(format!(
-                "must fully match regular expression \
-                 '^(([a-z0-9]|[a-z0-9][a-z0-9\\-]*[a-z0-9])\\.)*([a-z0-9]|[a-z0-9][a-z0-9\\-]*[a-z0-9])$' \
-                 in every part between slashes; {:?} does not",
-                segment.chars().take(60).collect::<String>()
-            ));
+            return Err(AppPathError::InvalidSegment {
+                segment: segment.chars().take(60).collect(),
+            });
         }
     }
     Ok(())

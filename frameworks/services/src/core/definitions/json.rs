@@ -11,13 +11,34 @@ pub const BODY_LEN_MAX: usize = 1024 * 1024;
 /// The deepest nesting that is read.
 pub const DEPTH_MAX: usize = 64;
 
+/// Why a request body or a file is not accepted as JSON.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum JsonBodyError {
+    #[error("it has {len} bytes; the limit is {BODY_LEN_MAX}")]
+    TooLarge { len: usize },
+    #[error(transparent)]
+    Decode(#[from] text::TextError),
+    #[error("it is nested {depth} levels deep; the limit is {DEPTH_MAX}")]
+    TooDeep { depth: usize },
+    #[error("it is empty")]
+    Empty,
+    #[error(
+        "{error}: JSON has no comments; remove the line, or use a field such as \"_comment\": \
+         \"...\""
+    )]
+    Comment { error: serde_json::Error },
+    #[error(transparent)]
+    Syntax(#[from] serde_json::Error),
+}
+
 /// Reads a body.
 ///
 /// # Errors
 /// 400 in Marathon's form when [`parse`] refuses it.
 pub fn read(body: &[u8]) -> Result<Value, Answer> {
-    parse(body).map_err(|details| {
-        let body = serde_json::json!({ "message": "Invalid JSON", "details": details });
+    parse(body).map_err(|error| {
+        let body = serde_json::json!({ "message": "Invalid JSON", "details": error.to_string() });
         Answer::json(400, body)
     })
 }
@@ -26,34 +47,26 @@ pub fn read(body: &[u8]) -> Result<Value, Answer> {
 ///
 /// # Errors
 /// A sentence when it is no JSON, nests too deep or is too large.
-pub fn parse(body: &[u8]) -> Result<Value, String> {
+pub fn parse(body: &[u8]) -> Result<Value, JsonBodyError> {
     if body.len() > BODY_LEN_MAX {
-        return Err(format!(
-            "it has {} bytes; the limit is {BODY_LEN_MAX}",
-            body.len()
-        ));
+        return Err(JsonBodyError::TooLarge { len: body.len() });
     }
-    let text = text::decode(body).map_err(|error| error.to_string())?;
+    let text = text::decode(body)?;
     // Checked before parsing, because the parser descends as it reads.
     let depth = depth(text.as_bytes());
     if depth > DEPTH_MAX {
-        return Err(format!(
-            "it is nested {depth} levels deep; the limit is {DEPTH_MAX}"
-        ));
+        return Err(JsonBodyError::TooDeep { depth });
     }
     serde_json::from_str(&text).map_err(|error| {
         if text.trim().is_empty() {
-            return "it is empty".to_owned();
+            return JsonBodyError::Empty;
         }
         let line = text.lines().nth(error.line().saturating_sub(1));
         let line = line.unwrap_or_default().trim_start();
         if ["//", "/*", "#"].iter().any(|mark| line.starts_with(mark)) {
-            return format!(
-                "{error}: JSON has no comments; remove the line, or use a field such as \
-                 \"_comment\": \"...\""
-            );
+            return JsonBodyError::Comment { error };
         }
-        error.to_string()
+        JsonBodyError::Syntax(error)
     })
 }
 
@@ -368,7 +381,7 @@ mod tests {
         assert_eq!(read(text.as_bytes()).unwrap(), plain);
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(read(&utf16).unwrap(), plain);
-        let latin = parse(b"{\"id\":\n\"/\xe9\"}").unwrap_err();
+        let latin = parse(b"{\"id\":\n\"/\xe9\"}").unwrap_err().to_string();
         assert!(
             latin.contains("line 2") && latin.contains("UTF-8"),
             "{latin}"
@@ -377,12 +390,19 @@ mod tests {
 
     #[test]
     fn comments_are_told_from_other_errors() {
-        let error = parse(b"{\n  // the shop\n  \"id\": \"/x\"\n}").unwrap_err();
+        let error = parse(b"{\n  // the shop\n  \"id\": \"/x\"\n}")
+            .unwrap_err()
+            .to_string();
         assert!(
             error.contains("_comment") && error.contains("line 2"),
             "{error}"
         );
-        assert!(!parse(b"{\"id\": }").unwrap_err().contains("_comment"));
+        assert!(
+            !parse(b"{\"id\": }")
+                .unwrap_err()
+                .to_string()
+                .contains("_comment")
+        );
     }
 
     #[test]

@@ -83,16 +83,21 @@ impl Reader<'_> {
     }
 }
 
+/// A label selector with invalid syntax.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("Can not parse label selector {text:?}; write for example `env==prod, tier in (web, db)`")]
+pub struct LabelSelectorError {
+    text: String,
+}
+
 impl Selector {
     /// Reads selectors joined by commas.
     ///
     /// # Errors
     /// A sentence with the text that could not be read.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let refuse = || {
-            format!(
-                "Can not parse label selector {text:?}; write for example `env==prod, tier in (web, db)`"
-            )
+    pub fn parse(text: &str) -> Result<Self, LabelSelectorError> {
+        let refuse = || LabelSelectorError {
+            text: text.to_owned(),
         };
         let mut reader = Reader(text.chars().peekable());
         let mut all = vec![reader.one().ok_or_else(refuse)?];

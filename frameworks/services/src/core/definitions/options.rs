@@ -54,29 +54,56 @@ impl Published {
     }
 }
 
-impl FromStr for Published {
-    type Err = String;
+/// Why a text is not a [`Published`] port.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PublishedPortError {
+    #[error("\"{text:.100}\" is not a valid published port; use the protocol tcp or udp")]
+    Protocol { text: String },
+    #[error(
+        "\"{text:.100}\" is not a valid published port; use PUBLISHED:TARGET with ports from \
+         1 to 65535, such as 8080:80"
+    )]
+    Ports { text: String },
+    #[error(
+        "\"{text:.100}\" is not a valid published port; omit the address, or use one in \
+         127.0.0.0/8"
+    )]
+    Address { text: String },
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |fix: &str| format!("\"{text:.100}\" is not a valid published port; {fix}");
+impl FromStr for Published {
+    type Err = PublishedPortError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (numbers, protocol) = match text.split_once('/') {
             None => (text, "tcp"),
             Some((numbers, "tcp")) => (numbers, "tcp"),
             Some((numbers, "udp")) => (numbers, "udp"),
-            Some(_) => return Err(wrong("use the protocol tcp or udp")),
+            Some(_) => {
+                return Err(PublishedPortError::Protocol {
+                    text: text.to_owned(),
+                });
+            }
         };
         let mut parts = numbers.rsplitn(3, ':');
         let mut number = || {
             let number = parts.next().and_then(|part| part.parse().ok());
-            number.filter(|number| *number != 0).ok_or_else(|| {
-                wrong("use PUBLISHED:TARGET with ports from 1 to 65535, such as 8080:80")
-            })
+            number
+                .filter(|number| *number != 0)
+                .ok_or_else(|| PublishedPortError::Ports {
+                    text: text.to_owned(),
+                })
         };
         let (target, port) = (number()?, number()?);
         let address = match parts.next().map(str::parse::<Ipv4Addr>) {
             None | Some(Ok(Ipv4Addr::UNSPECIFIED)) => None,
             Some(Ok(address)) if address.is_loopback() => Some(address),
-            Some(_) => return Err(wrong("omit the address, or use one in 127.0.0.0/8")),
+            Some(_) => {
+                return Err(PublishedPortError::Address {
+                    text: text.to_owned(),
+                });
+            }
         };
         Ok(Self {
             address,

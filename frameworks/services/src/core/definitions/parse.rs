@@ -307,8 +307,8 @@ fn read_id(f: &mut Fields<'_>, from_path: Option<&AppId>, p: &mut Problems) -> O
     let given = f.text("id", p);
     let given = match given.map(|text| AppId::parse(&text)) {
         Some(Ok(id)) => Some(id),
-        Some(Err(sentence)) => {
-            p.rule("/id", sentence);
+        Some(Err(error)) => {
+            p.rule("/id", error.to_string());
             return None;
         }
         None => None,
@@ -355,7 +355,7 @@ fn read_dependencies(f: &mut Fields<'_>, id: Option<&AppId>, p: &mut Problems) -
         };
         match GroupId::parse(&resolve(base, text)) {
             Ok(path) => dependencies.push(path.as_str().to_owned()),
-            Err(said) => p.rule(format!("/dependencies({i})"), said),
+            Err(error) => p.rule(format!("/dependencies({i})"), error.to_string()),
         }
     }
     dependencies.sort();
@@ -531,7 +531,7 @@ fn read_constraints(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Constraint> {
         });
         match parts.map(|parts| Constraint::new(&parts)) {
             Some(Ok(constraint)) => constraints.push(constraint),
-            Some(Err(sentence)) => p.rule(at, sentence),
+            Some(Err(error)) => p.rule(at, error.to_string()),
             None => p.shape(
                 at,
                 "expected an array of strings, such as [\"hostname\", \"UNIQUE\"]",

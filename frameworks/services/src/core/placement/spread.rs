@@ -14,7 +14,7 @@ use std::time::Duration;
 use allotment_types::Timestamp;
 
 use crate::core::app::App;
-use crate::core::constraint::{Constraint, Operator, Place};
+use crate::core::constraint::{Constraint, ConstraintViolation, Operator, Place};
 use crate::core::id::InstanceId;
 use crate::core::instance::Instance;
 
@@ -75,30 +75,39 @@ impl Spread {
     ///
     /// # Errors
     /// What stands against it, in words.
-    pub fn judge(&self, field: &str, value: &str, here: u32) -> Result<(), String> {
+    pub fn judge<'a>(
+        &'a self,
+        field: &'a str,
+        value: &'a str,
+        here: u32,
+    ) -> Result<(), ConstraintViolation<'a>> {
         let Some(Level { least, closed }) = self.0.get(field) else {
             return Ok(());
         };
         if let Some(wanted) = closed
             && here == 0
         {
-            return Err(format!(
-                "instances are already spread over the requested {wanted} values of {field}"
-            ));
+            return Err(ConstraintViolation::SpreadComplete {
+                field,
+                wanted: *wanted,
+            });
         }
         if here <= least.0 {
             return Ok(());
         }
         Err(match &least.1 {
-            Some(other) => format!(
-                "{field} {value} has {here} instances, while {field} {other} has only {} and \
-                 room for another",
-                least.0
-            ),
-            None => format!(
-                "{field} {value} has {here} instances, while other values that GROUP_BY expects \
-                 may have none"
-            ),
+            Some(other) => ConstraintViolation::EmptierValue {
+                field,
+                value,
+                n_instances: here,
+                other,
+                n_on_other: least.0,
+            },
+            None => ConstraintViolation::ExpectedValues {
+                field,
+                value,
+                n_instances: here,
+            },
         })
     }
 }

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use crate::core::answer::{Answer, Problems, Warning};
 use crate::core::app::App;
-use crate::core::id::{AppId, GroupId, resolve};
+use crate::core::id::{AppId, AppPathError, GroupId, resolve};
 use crate::core::json::Fields;
 use crate::core::parse;
 
@@ -99,7 +99,7 @@ fn read_group(
     let dependencies = given.map(|given| {
         let read = |(i, text): (usize, &String)| {
             dependency(id.as_str(), text)
-                .map_err(|said| p.rule(format!("{at}/dependencies({i})"), said))
+                .map_err(|said| p.rule(format!("{at}/dependencies({i})"), said.to_string()))
                 .ok()
         };
         given.iter().enumerate().filter_map(read).collect()
@@ -159,7 +159,7 @@ fn read_group(
 }
 
 /// The path that something depends on.
-pub(in crate::core) fn dependency(base: &str, text: &str) -> Result<String, String> {
+pub(in crate::core) fn dependency(base: &str, text: &str) -> Result<String, AppPathError> {
     let path = resolve(base, text);
     GroupId::parse(&path).map(|id| id.as_str().to_owned())
 }
@@ -168,7 +168,7 @@ fn child(value: &Value, group: &GroupId) -> Result<GroupId, String> {
     let Some(text) = value.get("id").and_then(Value::as_str) else {
         return Err("is undefined; set the group's id to a path such as shop".to_owned());
     };
-    let id = GroupId::parse(&resolve(group.as_str(), text))?;
+    let id = GroupId::parse(&resolve(group.as_str(), text)).map_err(|error| error.to_string())?;
     if id.is_below(group.as_str()) {
         Ok(id)
     } else {

@@ -338,5 +338,5 @@ pub(in crate::core) fn clash(id: &str, other: &str) -> String {
 /// Which group is meant: the body's id counts from the one in the path.
 fn meant(path: &str, body: &Value) -> Result<GroupId, Answer> {
     let id = body.get("id").and_then(Value::as_str).unwrap_or_default();
-    GroupId::parse(&resolve(path, id)).map_err(|said| Answer::invalid("/id", said))
+    GroupId::parse(&resolve(path, id)).map_err(|error| Answer::invalid("/id", error.to_string()))
 }

@@ -92,7 +92,7 @@ fn published(app: &App, p: &mut Problems) -> Vec<Published> {
     }
     for item in app.items(PUBLISH) {
         match item.parse::<Published>() {
-            Err(said) => p.rule(at(PUBLISH), said),
+            Err(error) => p.rule(at(PUBLISH), error.to_string()),
             Ok(port) if all.iter().any(|other| other.overlaps(&port)) => {
                 let said = format!(
                     "port {}/{} is listed twice; remove one",

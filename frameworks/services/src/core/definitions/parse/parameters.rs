@@ -91,7 +91,7 @@ pub(super) fn check(container: &Container, network: &Network, p: &mut Problems) 
         let _ = options.read(&parameter.key, &parameter.value);
     }
     if let Err(why) = options.check_sysctls(network.mode != NetworkMode::Host) {
-        p.rule(AT, why);
+        p.rule(AT, why.to_string());
     }
     for publish in &options.publish {
         let is_named = |mapping: &PortMapping| {

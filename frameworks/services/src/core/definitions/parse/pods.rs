@@ -175,7 +175,7 @@ fn instances(mut f: Fields<'_>, p: &mut Problems) -> u32 {
 fn constraint(f: &mut Fields<'_>, p: &mut Problems) -> Option<Constraint> {
     let parts = ["fieldName", "operator", "value"].map(|key| f.text(key, p).unwrap_or_default());
     Constraint::new(&parts)
-        .map_err(|said| p.rule(f.at("").trim_end_matches('/'), said))
+        .map_err(|error| p.rule(f.at("").trim_end_matches('/'), error.to_string()))
         .ok()
 }
 

@@ -93,7 +93,7 @@ impl Core {
         let meant = (!is_new)
             .then(|| AppId::parse(path))
             .transpose()
-            .map_err(|said| Answer::invalid("/id", said))?;
+            .map_err(|error| Answer::invalid("/id", error.to_string()))?;
         let named = body["id"].as_str().and_then(|id| AppId::parse(id).ok());
         if let Some((meant, named)) = meant.as_ref().zip(named)
             && *meant != named
