@@ -204,7 +204,7 @@ async fn edit(ctx: &Context, words: Vec<String>) -> anyhow::Result<ExitCode> {
     let changes = allotment_batch::submit::edit::changes(settings.iter().map(String::as_str));
     let request = EditJobsRequest {
         selection: selection(&jobs)?,
-        changes: changes.map_err(Failure::Usage)?,
+        changes: changes.map_err(|error| Failure::Usage(error.to_string()))?,
     };
     let mut batch = connect(ctx).await?;
     let answer = batch.client.edit_jobs(request).await;

@@ -32,7 +32,7 @@ pub(super) fn read(file: &str, name: Option<&str>) -> anyhow::Result<Imported> {
     Ok(imported)
 }
 
-fn rejected(file: &str, why: &str) -> Failure {
+fn rejected(file: &str, why: &dyn std::fmt::Display) -> Failure {
     Failure::Usage(format!("{file} cannot be imported: {why}"))
 }
 

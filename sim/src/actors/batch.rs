@@ -368,7 +368,14 @@ fn release_all() -> InputOf<Core> {
         all: Some(true),
         ..allot::JobSelection::default()
     };
-    Input::Request(0, Request::Act(Action::Release, all, None))
+    Input::Request(
+        0,
+        Request::Act {
+            action: Action::Release,
+            selection: all,
+            reason: None,
+        },
+    )
 }
 
 pub(crate) fn settings(rng: &mut Rng) -> Settings {
