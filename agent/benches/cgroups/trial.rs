@@ -46,9 +46,12 @@ impl CgroupTrial {
         };
         let mut spec = super::IsolationSpec::default();
         for isolator in &mut self.0.active {
-            isolator.isolate(&launch, &mut spec)?;
+            isolator
+                .isolate(&launch, &mut spec)
+                .map_err(|error| error.to_string())?;
         }
-        let group = self.0.host.cgroups.create(container, &spec, reuse)?;
+        let group = self.0.host.cgroups.create(container, &spec, reuse);
+        let group = group.map_err(|error| error.to_string())?;
         let group = group.ok_or("there is no cgroup hierarchy")?;
         group.memory_verdict().ok_or("there is no memory cgroup")?;
         self.0.cleanup(container);

@@ -5,6 +5,7 @@
 
 use super::super::protocol::messages::Launch;
 use super::controller::{Controller, disk_weight};
+use super::error::{IsolateError, IsolatorProbeError};
 use super::{Host, Isolate, IsolationSpec, Setting};
 use crate::isolation::Isolator;
 
@@ -16,20 +17,18 @@ impl Isolate for Blkio {
         Isolator::CgroupsBlkio
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, String> {
+    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
         let (version, at) = host.cgroups.add(Controller::Blkio)?;
         let file = disk_weight(version);
         // Groups of their own have it; the root of a hierarchy need not.
         if !host.cgroups.offers(Controller::Blkio, file) {
             host.cgroups.drop(Controller::Blkio);
-            return Err(format!(
-                "the kernel has no {file}; it requires the BFQ disk scheduler or iocost"
-            ));
+            return Err(IsolatorProbeError::NoDiskWeight { file });
         }
         Ok(format!("I/O weight proportional to cpus ({at})"))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         // 100 is the kernel's default weight: one core's worth.
         let weight = (launch.cpus_milli / 10).clamp(1, 1000);
         spec.settings.push(Setting::DiskWeight(weight));

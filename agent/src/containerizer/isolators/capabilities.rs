@@ -5,6 +5,7 @@ use std::fs;
 
 use super::super::protocol::messages::{Launch, SetUp};
 use super::super::sys;
+use super::error::{IsolateError, IsolatorProbeError, LastCapabilityError};
 use super::{Host, Isolate, IsolationSpec};
 use crate::core::Confinement;
 use crate::isolation::{self, Isolator, capability_names};
@@ -49,7 +50,7 @@ impl Capabilities {
     ///
     /// # Errors
     /// A clause.
-    pub(super) fn in_user_namespace(set_up: &SetUp) -> Result<Self, String> {
+    pub(super) fn in_user_namespace(set_up: &SetUp) -> Result<Self, LastCapabilityError> {
         Ok(Self {
             own: u64::MAX,
             last: last()?,
@@ -58,7 +59,7 @@ impl Capabilities {
         })
     }
 
-    fn of(&self, launch: &Launch) -> Result<sys::Capabilities, String> {
+    fn of(&self, launch: &Launch) -> Result<sys::Capabilities, IsolateError> {
         let wish = launch.confinement.as_ref();
         let asked = wish.and_then(|c| c.effective_capabilities);
         let bounding = wish.and_then(|c| c.bounding_capabilities);
@@ -85,22 +86,18 @@ impl Capabilities {
         let bounding = bounding.unwrap_or(effective);
         let beyond = (bounding | effective) & !given & !harmless;
         if beyond != 0 {
-            return Err(format!(
-                "the task asks for the capabilities {}, which this agent does not allow; the \
-                 operator can allow them with --bounding-capabilities",
-                capability_names(beyond)
-            ));
+            return Err(IsolateError::CapabilitiesNotAllowed {
+                capabilities: beyond,
+            });
         }
         let by_name = wish
             .map(|c| c.added_capabilities)
             .filter(|added| *added != Confinement::UNLIMITED);
         let ineffective = (asked.unwrap_or(0) | by_name.unwrap_or(0)) & !NAMESPACED;
         if launch.id_map.is_some() && ineffective != 0 {
-            return Err(format!(
-                "the task asks for the capabilities {}, which have no effect in a user namespace; \
-                 remove them, or set the task's host user to root",
-                capability_names(ineffective)
-            ));
+            return Err(IsolateError::CapabilitiesIneffective {
+                capabilities: ineffective,
+            });
         }
         let root = launch.user.as_ref().is_none_or(|user| user.uid == 0);
         let ambient = if root {
@@ -128,17 +125,18 @@ impl Isolate for Capabilities {
         Isolator::LinuxCapabilities
     }
 
-    fn probe(&mut self, _host: &mut Host) -> Result<String, String> {
-        let status = fs::read_to_string("/proc/self/status")
-            .map_err(|error| format!("/proc/self/status cannot be read: {error}"))?;
+    fn probe(&mut self, _host: &mut Host) -> Result<String, IsolatorProbeError> {
+        let status =
+            fs::read_to_string("/proc/self/status").map_err(|error| IsolatorProbeError::Read {
+                path: "/proc/self/status".into(),
+                error,
+            })?;
         let own = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
         self.own = own
             .and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
-            .ok_or_else(|| {
-                "cannot read the agent's capabilities from /proc/self/status".to_owned()
-            })?;
+            .ok_or(IsolatorProbeError::OwnCapabilities)?;
         if self.own & SETPCAP == 0 {
-            return Err("only root can drop capabilities".to_owned());
+            return Err(IsolatorProbeError::CannotDropCapabilities);
         }
         self.last = last()?;
         self.effective &= self.own & self.bounding;
@@ -152,30 +150,30 @@ impl Isolate for Capabilities {
             inherited: u64::MAX,
         };
         all.bound()
-            .map_err(|errno| format!("cannot set the capability bounding set: {}", errno.desc()))?;
+            .map_err(|errno| IsolatorProbeError::BoundingSet { errno })?;
         Ok(format!(
             "root is limited to {}",
             capability_names(self.effective)
         ))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         spec.hardening.capabilities = Some(self.of(launch)?);
         Ok(())
     }
 
-    fn enter(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn enter(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         self.isolate(launch, spec)
     }
 }
 
 /// The highest capability of this kernel.
-fn last() -> Result<u32, String> {
+fn last() -> Result<u32, LastCapabilityError> {
     fs::read_to_string("/proc/sys/kernel/cap_last_cap")
         .ok()
         .and_then(|text| text.trim().parse().ok())
         .filter(|last| *last < 64)
-        .ok_or_else(|| "cannot read the kernel's highest capability number".to_owned())
+        .ok_or(LastCapabilityError)
 }
 
 #[cfg(test)]
@@ -225,7 +223,10 @@ mod tests {
             .of(&asking(0, Some(0b0001), Some(0b1001)))
             .unwrap();
         assert!(given.ambient);
-        let refused = isolator().of(&asking(0, Some(1 << 21), None)).unwrap_err();
+        let refused = isolator()
+            .of(&asking(0, Some(1 << 21), None))
+            .unwrap_err()
+            .to_string();
         assert!(refused.contains("SYS_ADMIN"), "{refused}");
     }
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use super::super::sys::Entrance;
 use super::controller::{Controller, Setting, write_existing};
+use super::error::CgroupSetupError;
 use super::hierarchy::{self, lists, unified};
 use super::library::{self, is_populated, kill_members};
 use super::spares;
@@ -180,12 +181,12 @@ impl Cgroups {
     ///
     /// # Errors
     /// Why it may not be used, as a clause.
-    pub(super) fn add(&mut self, controller: Controller) -> Result<(Version, String), String> {
-        let (version, mount) = find(controller).ok_or_else(|| {
-            format!(
-                "no cgroup hierarchy with the {} controller",
-                controller.v1()
-            )
+    pub(super) fn add(
+        &mut self,
+        controller: Controller,
+    ) -> Result<(Version, String), CgroupSetupError> {
+        let (version, mount) = find(controller).ok_or_else(|| CgroupSetupError::NoHierarchy {
+            controller: controller.v1(),
         })?;
         let top = OURS.place(&mount);
         let root = top.join(&self.agent);
@@ -247,7 +248,7 @@ impl Cgroups {
         container: &str,
         spec: &IsolationSpec,
         is_out_of_reach: bool,
-    ) -> Result<Option<Group>, String> {
+    ) -> Result<Option<Group>, CgroupSetupError> {
         if self.hierarchies.is_empty() {
             return Ok(None);
         }
@@ -272,11 +273,9 @@ impl Cgroups {
                 Some(root) if spec.idle_priority && hierarchy.has_cpu() => root.join(container),
                 _ => hierarchy.root.join(container),
             };
-            let made = fs::create_dir(&path)
-                .map_err(|error| format!("cannot create the cgroup {}: {error}", path.display()));
-            if let Err(clause) = made {
+            if let Err(error) = fs::create_dir(&path) {
                 group.remove();
-                return Err(clause);
+                return Err(CgroupSetupError::io("create the cgroup", path, error));
             }
             group.paths.push((hierarchy.version, path.clone()));
             let ours = spec
@@ -286,9 +285,10 @@ impl Cgroups {
             for setting in ours {
                 if let Err(error) = setting.write(hierarchy.version, &path) {
                     group.remove();
-                    return Err(format!(
-                        "cannot set the limits of the cgroup {}: {error}",
-                        path.display()
+                    return Err(CgroupSetupError::io(
+                        "set the limits of the cgroup",
+                        path,
+                        error,
                     ));
                 }
             }
@@ -364,7 +364,7 @@ impl Hierarchy {
     }
 
     /// Creates the agent's group below [`REVOCABLE`], with the same controllers, and returns it.
-    fn prepare_idle(&self, agent: &str) -> Result<PathBuf, String> {
+    fn prepare_idle(&self, agent: &str) -> Result<PathBuf, CgroupSetupError> {
         let top = REVOCABLE.place(&self.mount);
         let idle = Self {
             root: top.join(agent),
@@ -380,25 +380,23 @@ impl Hierarchy {
             Version::V2 => Setting::CpuShares(1),
         };
         library::update(&lowest, self.version, &top)
-            .map_err(|error| format!("cannot lower the priority of {}: {error}", top.display()))?;
+            .map_err(|error| CgroupSetupError::io("lower the priority of", &top, error))?;
         Ok(idle.root)
     }
 
     /// Makes this agent's group, for containers to be limited by `controller` in it.
-    fn prepare(&self, controller: Controller) -> Result<(), String> {
+    fn prepare(&self, controller: Controller) -> Result<(), CgroupSetupError> {
         let made = library::create(controller, self.version, &self.root);
-        made.map_err(|error| format!("cannot create {}: {error}", self.root.display()))?;
+        made.map_err(|error| CgroupSetupError::io("create", &self.root, error))?;
         let (Version::V2, Some(name)) = (self.version, controller.v2()) else {
             return Ok(());
         };
         // The mount or the delegated unit. Nothing above it is ours to change.
         let top = self.root.ancestors().nth(2).unwrap_or(&self.mount);
         if top != self.mount {
-            library::move_members(top, HOLDER).map_err(|error| {
-                format!(
-                    "cannot move the process of {} to a leaf cgroup: {error}",
-                    top.display()
-                )
+            library::move_members(top, HOLDER).map_err(|error| CgroupSetupError::MoveToLeaf {
+                path: top.to_owned(),
+                error,
             })?;
         }
         library::enable(name, top, &self.root);
@@ -409,7 +407,11 @@ impl Hierarchy {
             if !lists(group, "cgroup.subtree_control", name) {
                 let file = group.join("cgroup.subtree_control");
                 write_existing(&file, &format!("+{name}")).map_err(|error| {
-                    format!("cannot write +{name} to {}: {error}", file.display())
+                    CgroupSetupError::EnableController {
+                        controller: name,
+                        path: file,
+                        error,
+                    }
                 })?;
             }
         }
@@ -437,13 +439,13 @@ impl Group {
     ///
     /// # Errors
     /// The file that could not be opened and why, as a clause.
-    pub(in super::super) fn open_entrances(&self) -> Result<Vec<Entrance>, String> {
+    pub(in super::super) fn open_entrances(&self) -> Result<Vec<Entrance>, CgroupSetupError> {
         let open = |group: &(Version, PathBuf)| {
             let file = entrance(group);
             let opened = OpenOptions::new().write(true).open(&file);
             opened
                 .map(|file| Entrance::Open(file.into()))
-                .map_err(|error| format!("{} cannot be opened: {error}", file.display()))
+                .map_err(|error| CgroupSetupError::Open { path: file, error })
         };
         self.paths.iter().map(open).collect()
     }

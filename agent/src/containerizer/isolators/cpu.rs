@@ -4,6 +4,7 @@
 
 use super::super::protocol::messages::Launch;
 use super::controller::Controller;
+use super::error::{IsolateError, IsolatorProbeError};
 use super::{Host, Isolate, IsolationSpec, Setting, Version};
 use crate::core::Confinement;
 use crate::isolation::Isolator;
@@ -48,7 +49,7 @@ impl Isolate for Cpu {
         Isolator::CgroupsCpu
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, String> {
+    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
         let (version, at) = host.cgroups.add(Controller::Cpu)?;
         self.version = version;
         let quota = if self.quota_for_all {
@@ -59,7 +60,7 @@ impl Isolate for Cpu {
         Ok(format!("{quota} ({at})"))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         spec.idle_priority = launch.is_revocable();
         spec.settings.push(share(self.version, launch.cpus_milli));
         if let Some(milli) = self.ceiling(launch) {

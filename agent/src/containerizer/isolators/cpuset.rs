@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use super::super::protocol::messages::Launch;
 use super::controller::Controller;
+use super::error::{IsolateError, IsolatorProbeError};
 use super::{Host, Isolate, IsolationSpec, Setting, Version, library};
 use crate::isolation::Isolator;
 
@@ -35,15 +36,11 @@ struct Pool {
 
 impl Pool {
     /// The cores of a new container.
-    fn take(&mut self, container: &str, cpus_milli: u64) -> Result<Cores, String> {
+    fn take(&mut self, container: &str, cpus_milli: u64) -> Result<Cores, IsolateError> {
         let whole = cpus_milli / 1000;
         if whole == 0 || !cpus_milli.is_multiple_of(1000) {
             if self.free.is_empty() {
-                return Err(
-                    "every core of this agent is assigned to a task that asked for exclusive \
-                     cores; offer no more cpus than there are cores"
-                        .to_owned(),
-                );
+                return Err(IsolateError::NoSharedCore);
             }
             self.sharing.insert(container.to_owned());
             return Ok(self.free.clone());
@@ -52,11 +49,10 @@ impl Pool {
         // Whoever shares needs a core to run on.
         let kept = usize::from(!self.sharing.is_empty());
         if self.free.len() < wanted.saturating_add(kept) {
-            return Err(format!(
-                "the task asks for {wanted} exclusive cores, but only {} are available; offer no \
-                 more cpus than there are cores",
-                self.free.len().saturating_sub(kept)
-            ));
+            return Err(IsolateError::TooFewCores {
+                wanted,
+                available: self.free.len().saturating_sub(kept),
+            });
         }
         // The highest first: core 0 is where kernels do their own work.
         let cores: Cores = self.free.iter().rev().take(wanted).copied().collect();
@@ -81,7 +77,7 @@ impl Isolate for Cpuset {
         Isolator::CgroupsCpuset
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, String> {
+    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
         let (version, at) = host.cgroups.add(Controller::Cpuset)?;
         self.version = Some(version);
         self.root = host.cgroups.root_of(Controller::Cpuset).to_owned();
@@ -94,7 +90,7 @@ impl Isolate for Cpuset {
         let said = |what| {
             let file = self.root.join(format!("cpuset.{what}{had}"));
             fs::read_to_string(&file)
-                .map_err(|error| format!("{} cannot be read: {error}", file.display()))
+                .map_err(|error| IsolatorProbeError::Read { path: file, error })
         };
         let cpus = said("cpus")?;
         let memory_nodes = said("mems")?;
@@ -102,7 +98,7 @@ impl Isolate for Cpuset {
         self.all_cores = parse(&cpus);
         self.cores.free.clone_from(&self.all_cores);
         if self.cores.free.is_empty() {
-            return Err(format!("the cpuset {cpus:?} contains no cores"));
+            return Err(IsolatorProbeError::EmptyCpuset { cpus });
         }
         Ok(format!(
             "exclusive cores from {} on request ({at})",
@@ -110,7 +106,7 @@ impl Isolate for Cpuset {
         ))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         let had = self.cores.free.len();
         let cores = if launch.is_revocable() {
             self.all_cores.clone()
@@ -180,6 +176,7 @@ mod tests {
         assert!(
             pool.take("d", 1000)
                 .unwrap_err()
+                .to_string()
                 .contains("1 exclusive cores")
         );
         assert!(pool.give_back("a"));

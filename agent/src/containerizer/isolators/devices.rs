@@ -17,6 +17,7 @@ use super::super::protocol::device::Device;
 use super::super::protocol::messages::Launch;
 use super::super::sys;
 use super::super::sys::{Hardening, Refuses};
+use super::error::{IsolateError, IsolatorProbeError};
 use super::root::{number, open_place};
 use super::spec::Mounts;
 use super::{Host, Isolate, IsolationSpec};
@@ -54,20 +55,20 @@ impl Isolate for Devices {
         Isolator::LinuxDevices
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, String> {
+    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
         if !host.own_mounts {
-            return Err("it needs filesystem/linux".to_owned());
+            return Err(IsolatorProbeError::NeedsFilesystemIsolator);
         }
         let made = OwnDev::default().replace_shared();
         let made = made.and_then(|()| mount_terminals());
-        made.map_err(|errno| format!("cannot mount a private /dev: {}", errno.desc()))?;
+        made.map_err(|errno| IsolatorProbeError::PrivateDev { errno })?;
         let names = DEVICES.map(|(name, ..)| name).join(", ");
         Ok(format!(
             "only {names}, terminals and requested devices in /dev"
         ))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         let dev = OwnDev {
             requested: launch.devices.clone(),
             can_create: false,

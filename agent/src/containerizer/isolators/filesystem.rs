@@ -22,6 +22,7 @@ use super::super::sys;
 use super::super::sys::{Hardening, Refuses, Stage};
 use super::cgroup_view::CgroupView;
 use super::cgroups::Group;
+use super::error::{IsolateError, IsolatorProbeError};
 use super::root::{RootFs, number};
 use super::spec::{IsolationSpec, Mounts, Target};
 use super::{Host, Isolate, id_mapped, namespaces, populate, root, secret};
@@ -60,7 +61,7 @@ impl Isolate for Filesystem {
         Isolator::FilesystemLinux
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, String> {
+    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
         let flags = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID;
         let trial = || {
             let put_up = take_mounts()
@@ -68,16 +69,13 @@ impl Isolate for Filesystem {
                 .and_then(|()| protect_proc());
             put_up.map_or_else(|errno| errno as i32, |()| 0)
         };
-        namespaces::try_once(flags, trial).map_err(|(clause, status)| match status {
-            Some(errno) => format!(
-                "cannot mount a private /proc for a container: {} (requires Linux 5.12 and root)",
-                Errno::from_raw(errno).desc()
-            ),
-            None => clause,
+        namespaces::try_once(flags, trial).map_err(|error| match error.reported_errno() {
+            Some(errno) => IsolatorProbeError::PrivateProc { errno },
+            None => error.into(),
         })?;
         unshare(CloneFlags::CLONE_NEWNS)
             .and_then(|()| take_mounts())
-            .map_err(|errno| format!("cannot create a mount namespace: {}", errno.desc()))?;
+            .map_err(|errno| IsolatorProbeError::MountNamespace { errno })?;
         host.own_mounts = true;
         Ok(if self.own_tmp {
             "private /proc and /tmp, read-only /proc/sys and /sys, volumes".to_owned()
@@ -86,7 +84,7 @@ impl Isolate for Filesystem {
         })
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         spec.namespaces |= CloneFlags::CLONE_NEWNS;
         let is_root = launch.user.as_ref().is_none_or(|user| user.uid == 0);
         let asked = launch.confinement.as_ref();
@@ -176,7 +174,7 @@ fn protect_proc() -> Result<(), Errno> {
 }
 
 /// The folder that becomes `/tmp`, and the sandbox where that lies below `/tmp` itself.
-fn own_tmp(launch: &Launch) -> Result<OwnTmp, String> {
+fn own_tmp(launch: &Launch) -> Result<OwnTmp, IsolateError> {
     let sandbox = sandbox_path(launch);
     let folder = sandbox.join(TMP);
     let made = (|| -> io::Result<OwnTmp> {
@@ -203,7 +201,7 @@ fn own_tmp(launch: &Launch) -> Result<OwnTmp, String> {
             },
         })
     })();
-    made.map_err(|error| format!("cannot create the task's private /tmp: {error}"))
+    made.map_err(|error| IsolateError::PrivateTmp { error })
 }
 
 /// What a container needs for a `/tmp` of its own.

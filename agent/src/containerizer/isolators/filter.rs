@@ -54,7 +54,12 @@ enum Goal {
 #[derive(Debug)]
 enum Step {
     Load(u32),
-    Test(u32, u32, Goal, Goal),
+    Test {
+        comparison: u32,
+        operand: u32,
+        if_true: Goal,
+        if_false: Goal,
+    },
     Jump(Goal),
     Return(u32),
 }
@@ -69,11 +74,21 @@ pub(super) fn filter(answers: &BTreeMap<i64, Answer>) -> Option<Vec<Instruction>
     let missing = Goal::To(Answer::Missing);
     let mut steps = vec![
         Step::Load(ARCHITECTURE),
-        Step::Test(libc::BPF_JEQ, architecture()?, Goal::Next, missing),
+        Step::Test {
+            comparison: libc::BPF_JEQ,
+            operand: architecture()?,
+            if_true: Goal::Next,
+            if_false: missing,
+        },
         Step::Load(NUMBER),
     ];
     if cfg!(target_arch = "x86_64") {
-        steps.push(Step::Test(libc::BPF_JGE, X32, missing, Goal::Next));
+        steps.push(Step::Test {
+            comparison: libc::BPF_JGE,
+            operand: X32,
+            if_true: missing,
+            if_false: Goal::Next,
+        });
     }
     tree(&table, &mut steps);
     assemble(steps)
@@ -87,13 +102,23 @@ fn tree(table: &[(u32, Answer)], steps: &mut Vec<Step>) {
             steps.push(Step::Jump(Goal::Next));
             tree(left, steps);
             let right_at = Goal::At(steps.len());
-            steps[test] = Step::Test(libc::BPF_JGE, *pivot, right_at, Goal::Next);
+            steps[test] = Step::Test {
+                comparison: libc::BPF_JGE,
+                operand: *pivot,
+                if_true: right_at,
+                if_false: Goal::Next,
+            };
             tree(right, steps);
         }
         _ => {
             for (number, answer) in table {
                 let found = Goal::To(*answer);
-                steps.push(Step::Test(libc::BPF_JEQ, *number, found, Goal::Next));
+                steps.push(Step::Test {
+                    comparison: libc::BPF_JEQ,
+                    operand: *number,
+                    if_true: found,
+                    if_false: Goal::Next,
+                });
             }
             steps.push(Step::Jump(Goal::Allow));
         }
@@ -117,14 +142,22 @@ fn assemble(mut steps: Vec<Step>) -> Option<Vec<Instruction>> {
     let flags: std::collections::BTreeSet<u32> = steps
         .iter()
         .filter_map(|step| match step {
-            Step::Test(_, _, Goal::To(Answer::RefuseFlag(bits)), _) => Some(*bits),
+            Step::Test {
+                if_true: Goal::To(Answer::RefuseFlag(bits)),
+                ..
+            } => Some(*bits),
             _ => None,
         })
         .collect();
     for bits in flags {
         ends.push((Goal::To(Answer::RefuseFlag(bits)), steps.len()));
         steps.push(Step::Load(ARGUMENT));
-        let refuse = Step::Test(libc::BPF_JSET, bits, Goal::Next, Goal::At(steps.len() + 2));
+        let refuse = Step::Test {
+            comparison: libc::BPF_JSET,
+            operand: bits,
+            if_true: Goal::Next,
+            if_false: Goal::At(steps.len() + 2),
+        };
         steps.push(refuse);
         steps.push(Step::Return(refused));
         steps.push(Step::Return(libc::SECCOMP_RET_ALLOW));
@@ -147,7 +180,12 @@ fn assemble(mut steps: Vec<Step>) -> Option<Vec<Instruction>> {
                 let distance = u32::try_from(distance(at, *goal)?).ok()?;
                 instruction(libc::BPF_JMP | libc::BPF_JA, 0, 0, distance)
             }
-            Step::Test(test, k, yes, no) => {
+            Step::Test {
+                comparison: test,
+                operand: k,
+                if_true: yes,
+                if_false: no,
+            } => {
                 let near = |goal| u8::try_from(distance(at, goal)?).ok();
                 let code = libc::BPF_JMP | *test | libc::BPF_K;
                 instruction(code, near(*yes)?, near(*no)?, *k)

@@ -6,6 +6,7 @@
 
 use super::super::protocol::messages::Launch;
 use super::controller::Controller;
+use super::error::{IsolateError, IsolatorProbeError};
 use super::{Host, Isolate, IsolationSpec, Version};
 use crate::isolation::Isolator;
 
@@ -17,7 +18,7 @@ impl Isolate for Freezer {
         Isolator::CgroupsFreezer
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, String> {
+    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
         let (version, at) = host.cgroups.add(Controller::Freezer)?;
         Ok(match version {
             Version::V1 => format!("containers are frozen before they are killed ({at})"),
@@ -25,7 +26,7 @@ impl Isolate for Freezer {
         })
     }
 
-    fn isolate(&mut self, _launch: &Launch, _spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, _launch: &Launch, _spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         // The group itself is all there is to it.
         Ok(())
     }

@@ -16,6 +16,7 @@ use nix::unistd::{Pid, pipe2, read};
 use super::super::protocol::id_map::IdMap;
 use super::super::sys;
 use super::super::sys::Fork;
+use super::error::IsolateError;
 
 /// Above the descriptors that have fixed numbers in an init.
 const FIRST_FREE_FD: i32 = 10;
@@ -24,14 +25,8 @@ const FIRST_FREE_FD: i32 = 10;
 ///
 /// # Errors
 /// A sentence.
-pub(super) fn create(id_map: &IdMap) -> Result<OwnedFd, String> {
-    try_create(id_map).map_err(|error| {
-        format!(
-            "cannot create a user namespace for the container: {error}; raise the sysctl \
-             user.max_user_namespaces and run the agent outside a user namespace, or set the \
-             task's host user to root"
-        )
-    })
+pub(super) fn create(id_map: &IdMap) -> Result<OwnedFd, IsolateError> {
+    try_create(id_map).map_err(|error| IsolateError::UserNamespace { error })
 }
 
 /// A namespace needs a process until it has been opened.
@@ -68,17 +63,14 @@ pub(in super::super) fn user_namespace_of(init: Pid) -> io::Result<OwnedFd> {
 ///
 /// # Errors
 /// A sentence.
-pub(super) fn layers(directory: &Path, namespace: BorrowedFd<'_>) -> Result<OwnedFd, String> {
+pub(super) fn layers(directory: &Path, namespace: BorrowedFd<'_>) -> Result<OwnedFd, IsolateError> {
     let mapped = || -> io::Result<OwnedFd> {
         let tree = sys::clone_tree(File::open(directory)?.as_fd())?;
         sys::map_ids(tree.as_fd(), namespace)?;
         Ok(tree)
     };
-    mapped().map_err(|error| {
-        format!(
-            "cannot create an id-mapped mount of {}: {error}; put the agent's work directory on \
-             ext4, xfs or btrfs with Linux 5.19 or later, or set the task's host user to root",
-            directory.display()
-        )
+    mapped().map_err(|error| IsolateError::IdMappedMount {
+        path: directory.to_owned(),
+        error,
     })
 }

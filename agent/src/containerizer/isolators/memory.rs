@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use super::super::protocol::messages::Launch;
 use super::cgroups::{Short, subgroups};
 use super::controller::Controller;
+use super::error::{IsolateError, IsolatorProbeError};
 use super::hierarchy::{count, number, read};
 use super::{Host, Isolate, IsolationSpec, Setting, Version, library};
 use crate::core::Confinement;
@@ -27,7 +28,7 @@ impl Isolate for Memory {
         Isolator::CgroupsMem
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, String> {
+    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
         let (version, at) = host.cgroups.add(Controller::Memory)?;
         self.version = Some(version);
         self.root = host.cgroups.root_of(Controller::Memory).to_owned();
@@ -36,7 +37,7 @@ impl Isolate for Memory {
         ))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         let Some(version) = self.version else {
             return Ok(());
         };

@@ -32,6 +32,7 @@ mod controller;
 mod cpu;
 mod cpuset;
 mod devices;
+pub(super) mod error;
 mod filesystem;
 mod filter;
 mod freezer;
@@ -74,6 +75,7 @@ pub(super) use alarm::Alarm;
 use cgroup_view::CgroupView;
 use cgroups::{Cgroups, Group};
 use controller::Setting;
+use error::{IsolateError, IsolatorProbeError, RootlessProbeError};
 pub(super) use filesystem::{Shape, see_own_processes};
 pub(super) use id_mapped::user_namespace_of;
 pub(super) use root::take_again;
@@ -108,20 +110,20 @@ trait Isolate: fmt::Debug {
     ///
     /// # Errors
     /// Why not, as a clause.
-    fn probe(&mut self, host: &mut Host) -> Result<String, String>;
+    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError>;
 
     /// Adds what this container needs.
     ///
     /// # Errors
     /// A sentence why it cannot have what it asks for.
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String>;
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError>;
 
     /// Adds what one more process of a running container needs, of which `launch` says what its
     /// task asked for.
     ///
     /// # Errors
     /// A sentence why it cannot have that.
-    fn enter(&mut self, _launch: &Launch, _spec: &mut IsolationSpec) -> Result<(), String> {
+    fn enter(&mut self, _launch: &Launch, _spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         Ok(())
     }
 
@@ -137,7 +139,7 @@ pub(super) struct Isolators {
     above: Above,
     cgroup_view: CgroupView,
     /// Why such containers cannot be had.
-    rootless: Result<Rootless, String>,
+    rootless: Result<Rootless, RootlessProbeError>,
 }
 
 impl Isolators {
@@ -151,7 +153,7 @@ impl Isolators {
             active: Vec::new(),
             above: Above::default(),
             cgroup_view: CgroupView::default(),
-            rootless: Err("it is not set up yet".to_owned()),
+            rootless: Err(RootlessProbeError::NotSetUp),
         }
     }
 
@@ -179,14 +181,14 @@ impl Isolators {
                         isolating.enforces = Some(enforces);
                         active.push(made);
                     }
-                    Err(reason) => isolating.missing = Some(reason),
+                    Err(reason) => isolating.missing = Some(reason.to_string()),
                 }
                 found.push(isolating);
             }
         }
         host.cgroups.remove_leftovers(spared);
         let rootless = if geteuid().is_root() {
-            Err("it runs as root".to_owned())
+            Err(RootlessProbeError::RunsAsRoot)
         } else {
             Rootless::probe(set_up)
         };
@@ -208,7 +210,7 @@ impl Isolators {
         &mut self,
         launch: &Launch,
         shared: Vec<OwnedFd>,
-    ) -> Result<(IsolationSpec, Option<Group>), String> {
+    ) -> Result<(IsolationSpec, Option<Group>), IsolateError> {
         let mut spec = IsolationSpec::of(launch);
         self.rootless(launch)?
             .map_or(Ok(()), |rootless| rootless.isolate(launch, &mut spec))?;
@@ -229,7 +231,7 @@ impl Isolators {
     ///
     /// # Errors
     /// A sentence.
-    pub(super) fn enter(&mut self, launch: &Launch) -> Result<Hardening, String> {
+    pub(super) fn enter(&mut self, launch: &Launch) -> Result<Hardening, IsolateError> {
         let mut spec = IsolationSpec::of(launch);
         self.rootless(launch)?
             .map_or(Ok(()), |rootless| rootless.enter(launch, &mut spec))?;
@@ -241,15 +243,11 @@ impl Isolators {
 
     /// What gives a container more than the machine's where the agent is not root; `None` where it
     /// needs no such thing.
-    fn rootless(&mut self, launch: &Launch) -> Result<Option<&mut Rootless>, String> {
+    fn rootless(&mut self, launch: &Launch) -> Result<Option<&mut Rootless>, IsolateError> {
         match (&launch.rootless, &mut self.rootless) {
             (None, _) => Ok(None),
             (Some(_), Ok(rootless)) => Ok(Some(rootless)),
-            (Some(_), Err(why)) => Err(format!(
-                "the task asks for its own image, network or host name, which this agent cannot \
-                 provide: it does not run as root, and {why}; run it as root, or choose another \
-                 agent"
-            )),
+            (Some(_), Err(cause)) => Err(IsolateError::RootlessUnavailable { cause: *cause }),
         }
     }
 
@@ -297,7 +295,7 @@ impl Isolators {
 
     /// A wish whose isolator is not active fails the launch: isolation that was asked for is
     /// never silently left out.
-    fn refuse_what_nobody_gives(&self, launch: &Launch) -> Result<(), String> {
+    fn refuse_what_nobody_gives(&self, launch: &Launch) -> Result<(), IsolateError> {
         let own_name = launch.hostname.as_ref();
         let own_name = own_name.map(|_| ("its own host name", Isolator::NamespacesUts));
         let image = launch.root.as_ref();
@@ -309,7 +307,10 @@ impl Isolators {
         for (wish, isolator) in confinement.chain(own_name).chain(image).chain(ipc) {
             let otherwise = launch.rootless.is_some() && Rootless::stands_for(isolator);
             if !self.has(isolator) && !otherwise {
-                return Err(isolator.lacks(wish));
+                return Err(IsolateError::IsolatorMissing {
+                    isolator,
+                    feature: wish,
+                });
             }
         }
         Ok(())

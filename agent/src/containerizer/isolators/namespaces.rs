@@ -8,6 +8,7 @@ use nix::sched::CloneFlags;
 use super::super::protocol::messages::Launch;
 use super::super::sys;
 use super::super::sys::Fork;
+use super::error::{IsolateError, IsolatorProbeError, NamespaceProbeError};
 use super::{Host, Isolate, IsolationSpec};
 use crate::isolation::Isolator;
 
@@ -41,12 +42,12 @@ impl Isolate for Namespace {
         self.isolator
     }
 
-    fn probe(&mut self, _host: &mut Host) -> Result<String, String> {
-        try_once(self.flag, || 0).map_err(|(clause, _)| clause)?;
+    fn probe(&mut self, _host: &mut Host) -> Result<String, IsolatorProbeError> {
+        try_once(self.flag, || 0)?;
         Ok(self.enforces.to_owned())
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         let shared = match self.isolator {
             Isolator::NamespacesIpc => launch.confinement.as_ref().is_some_and(|c| c.host_ipc),
             // That of its pod or the host's, which is there already.
@@ -67,15 +68,16 @@ impl Isolate for Namespace {
 pub(super) fn try_once(
     flags: CloneFlags,
     trial: impl FnOnce() -> i32,
-) -> Result<(), (String, Option<i32>)> {
-    let vanished = || ("the test container exited unexpectedly".to_owned(), None);
+) -> Result<(), NamespaceProbeError> {
     match sys::fork_into(flags) {
-        Err(errno) => Err((format!("cannot create namespaces: {}", errno.desc()), None)),
+        Err(errno) => Err(NamespaceProbeError::Fork { errno }),
         Ok(Fork::Child) => sys::exit_now(trial()),
         Ok(Fork::Parent(_)) => match sys::reap(sys::Wait::Block) {
             Ok(Some(reaped)) if reaped.status == 0 => Ok(()),
-            Ok(Some(reaped)) => Err((vanished().0, Some(reaped.status >> 8))),
-            Ok(None) | Err(_) => Err(vanished()),
+            Ok(Some(reaped)) => Err(NamespaceProbeError::Exited {
+                code: Some(reaped.status >> 8),
+            }),
+            Ok(None) | Err(_) => Err(NamespaceProbeError::Exited { code: None }),
         },
     }
 }

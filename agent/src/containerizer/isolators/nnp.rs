@@ -3,6 +3,7 @@
 
 use super::super::protocol::messages::Launch;
 use super::super::sys;
+use super::error::{IsolateError, IsolatorProbeError};
 use super::{Host, Isolate, IsolationSpec, namespaces};
 use crate::isolation::Isolator;
 use nix::sched::CloneFlags;
@@ -18,10 +19,10 @@ impl Isolate for NoNewPrivileges {
         Isolator::LinuxNnp
     }
 
-    fn probe(&mut self, _host: &mut Host) -> Result<String, String> {
+    fn probe(&mut self, _host: &mut Host) -> Result<String, IsolatorProbeError> {
         let trial = || sys::try_filter(None).map_or_else(|errno| errno as i32, |()| 0);
         namespaces::try_once(CloneFlags::empty(), trial)
-            .map_err(|_| "the kernel does not support no_new_privs".to_owned())?;
+            .map_err(|_| IsolatorProbeError::NoNewPrivsUnsupported)?;
         let except = match self.exempts_images {
             true => ", except in images",
             false => "",
@@ -29,12 +30,12 @@ impl Isolate for NoNewPrivileges {
         Ok(format!("setuid programs gain no privileges{except}"))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         spec.hardening.no_new_privs |= !(self.exempts_images && launch.is_in_image());
         Ok(())
     }
 
-    fn enter(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn enter(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         self.isolate(launch, spec)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::super::protocol::messages::Launch;
 use super::controller::Controller;
+use super::error::{IsolateError, IsolatorProbeError};
 use super::{Host, Isolate, IsolationSpec, Setting};
 use crate::isolation::Isolator;
 
@@ -13,12 +14,12 @@ impl Isolate for Pids {
         Isolator::CgroupsPids
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, String> {
+    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
         let (_, at) = host.cgroups.add(Controller::Pids)?;
         Ok(format!("a limit on processes and threads ({at})"))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         let asked = launch.confinement.as_ref().and_then(|c| c.pids_limit);
         let limit = launch.pids_max.min(asked.unwrap_or(u64::MAX));
         spec.settings.push(Setting::Processes(limit));

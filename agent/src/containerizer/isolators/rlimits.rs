@@ -4,6 +4,7 @@ use allotment_proto::mesos::r_limit_info::r_limit::Type;
 
 use super::super::protocol::messages::Launch;
 use super::super::sys::RlimitKind as Kind;
+use super::error::{IsolateError, IsolatorProbeError};
 use super::{Host, Isolate, IsolationSpec};
 use crate::isolation::Isolator;
 
@@ -15,26 +16,21 @@ impl Isolate for Rlimits {
         Isolator::PosixRlimits
     }
 
-    fn probe(&mut self, _host: &mut Host) -> Result<String, String> {
+    fn probe(&mut self, _host: &mut Host) -> Result<String, IsolatorProbeError> {
         Ok("rlimits that tasks request".to_owned())
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         let asked = launch.confinement.iter().flat_map(|c| &c.rlimits);
         for limit in asked {
             let kind = Type::try_from(limit.kind).unwrap_or_default();
-            let kind = kernels(kind).ok_or_else(|| {
-                format!(
-                    "rlimit {} does not exist on this machine",
-                    kind.as_str_name()
-                )
-            })?;
+            let kind = kernels(kind).ok_or(IsolateError::UnknownRlimit { kind })?;
             spec.hardening.rlimits.push((kind, limit.soft, limit.hard));
         }
         Ok(())
     }
 
-    fn enter(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn enter(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         self.isolate(launch, spec)
     }
 }

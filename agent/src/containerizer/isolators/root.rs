@@ -25,6 +25,7 @@ use super::super::sys;
 use super::super::sys::{Refuses, Stage};
 use super::cgroup_view::{CgroupView, Opened};
 use super::devices::OwnDev;
+use super::error::IsolateError;
 use super::hooks::HostMounts;
 use super::tmpfs::mount_tmpfs;
 use super::{devices, id_mapped, masks};
@@ -69,7 +70,7 @@ impl RootFs {
         launch: &Launch,
         root: &Root,
         user_namespace: Option<BorrowedFd<'_>>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, IsolateError> {
         let sandbox = Path::new(OsStr::from_bytes(&launch.directory));
         let layers = Path::new(OsStr::from_bytes(&root.layers_dir));
         let folder = layers.join(&root.folder);
@@ -101,17 +102,17 @@ impl RootFs {
             .chain(own);
         let mut trees = Vec::new();
         for (from, to, refuses) in wanted {
-            let opened = File::open(&from)
-                .map_err(|error| format!("{} cannot be opened: {error}", from.display()))?;
+            let opened = File::open(&from).map_err(|error| IsolateError::OpenForRoot {
+                path: from.clone(),
+                error,
+            })?;
             let tree = match rights {
                 Rights::User => Ok(opened.into()),
                 Rights::Root => {
                     sys::clone_tree(opened.as_fd()).and_then(|tree| restricted(tree, refuses))
                 }
             };
-            let tree = tree.map_err(|errno| {
-                format!("{} cannot be mounted: {}", from.display(), errno.desc())
-            })?;
+            let tree = tree.map_err(|errno| IsolateError::MountInRoot { path: from, errno })?;
             trees.push((tree, to.into(), refuses));
         }
         let id_mapped = match launch.id_map.as_deref().zip(user_namespace) {

@@ -21,6 +21,7 @@ use super::super::protocol::messages::{Launch, Port, SetUp};
 use super::super::sys;
 use super::super::sys::{Fork, Stage};
 use super::capabilities::Capabilities;
+use super::error::{IsolateError, RootlessProbeError};
 use super::filesystem::{SHM_BYTES, take_mounts};
 use super::root::{RootFs, number};
 use super::spec::{IsolationSpec, Mounts};
@@ -45,10 +46,10 @@ impl Rootless {
     ///
     /// # Errors
     /// Why not, as a clause.
-    pub(super) fn probe(set_up: &SetUp) -> Result<Self, String> {
-        let wanted = Isolator::FilesystemLinux.name();
-        if !set_up.isolators.iter().any(|name| name == wanted) {
-            return Err(format!("--isolation does not include {wanted}"));
+    pub(super) fn probe(set_up: &SetUp) -> Result<Self, RootlessProbeError> {
+        let wanted = Isolator::FilesystemLinux;
+        if !set_up.isolators.iter().any(|name| name == wanted.name()) {
+            return Err(RootlessProbeError::IsolatorDisabled { isolator: wanted });
         }
         let trial = || {
             let namespace = UserNamespace {
@@ -60,15 +61,8 @@ impl Rootless {
             };
             namespace.enter().map_or_else(|errno| errno as i32, |()| 0)
         };
-        namespaces::try_once(CloneFlags::empty(), trial).map_err(|(clause, status)| {
-            let why = status.map(|errno| Errno::from_raw(errno).desc().to_owned());
-            format!(
-                "this machine does not allow unprivileged user namespaces: {} (see \
-                 user.max_user_namespaces, kernel.unprivileged_userns_clone and AppArmor's \
-                 restrictions)",
-                why.unwrap_or(clause)
-            )
-        })?;
+        namespaces::try_once(CloneFlags::empty(), trial)
+            .map_err(|cause| RootlessProbeError::UserNamespaces { cause })?;
         Ok(Self {
             capabilities: Capabilities::in_user_namespace(set_up)?,
             host_paths: Volumes::new(Isolator::VolumeHostPath, set_up),
@@ -83,7 +77,7 @@ impl Rootless {
         &mut self,
         launch: &Launch,
         spec: &mut IsolationSpec,
-    ) -> Result<(), String> {
+    ) -> Result<(), IsolateError> {
         let Some(asked) = &launch.rootless else {
             return Ok(());
         };
@@ -128,7 +122,7 @@ impl Rootless {
         &mut self,
         launch: &Launch,
         spec: &mut IsolationSpec,
-    ) -> Result<(), String> {
+    ) -> Result<(), IsolateError> {
         match launch.rootless {
             Some(_) => self.capabilities.isolate(launch, spec),
             None => Ok(()),

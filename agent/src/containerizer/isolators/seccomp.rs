@@ -16,6 +16,7 @@ use nix::sched::CloneFlags;
 use super::super::protocol::messages::Launch;
 use super::super::sys;
 use super::super::sys::Instruction;
+use super::error::{IsolateError, IsolatorProbeError, SeccompArchitectureError};
 use super::filter::{Answer, filter};
 use super::{Host, Isolate, IsolationSpec, namespaces};
 use crate::isolation::Isolator;
@@ -121,7 +122,7 @@ pub(super) struct Seccomp {
 }
 
 impl Seccomp {
-    fn filter(&mut self, capabilities: u64) -> Result<Rc<[Instruction]>, String> {
+    fn filter(&mut self, capabilities: u64) -> Result<Rc<[Instruction]>, SeccompArchitectureError> {
         let guarding = GUARDED
             .iter()
             .fold(0, |mask, (number, _)| mask | 1_u64 << number);
@@ -130,7 +131,7 @@ impl Seccomp {
             return Ok(Rc::clone(known));
         }
         let filter: Rc<[Instruction]> = filter(&answers(key))
-            .ok_or("no seccomp filter exists for this CPU architecture")?
+            .ok_or(SeccompArchitectureError)?
             .into();
         self.filters.insert(key, Rc::clone(&filter));
         Ok(filter)
@@ -142,11 +143,11 @@ impl Isolate for Seccomp {
         Isolator::LinuxSeccomp
     }
 
-    fn probe(&mut self, _host: &mut Host) -> Result<String, String> {
+    fn probe(&mut self, _host: &mut Host) -> Result<String, IsolatorProbeError> {
         let filter = self.filter(0)?;
         let trial = || sys::try_filter(Some(&filter)).map_or_else(|errno| errno as i32, |()| 0);
         namespaces::try_once(CloneFlags::empty(), trial)
-            .map_err(|_| "the kernel does not support seccomp filters".to_owned())?;
+            .map_err(|_| IsolatorProbeError::SeccompUnsupported)?;
         let guarded: usize = GUARDED.iter().map(|(_, calls)| calls.len()).sum();
         Ok(format!(
             "{} system calls and user namespaces are blocked",
@@ -154,7 +155,7 @@ impl Isolate for Seccomp {
         ))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         let wish = launch.confinement.as_ref();
         if wish.is_some_and(|c| c.seccomp_unconfined) {
             return Ok(());
@@ -174,7 +175,7 @@ impl Isolate for Seccomp {
         Ok(())
     }
 
-    fn enter(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn enter(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         self.isolate(launch, spec)
     }
 }

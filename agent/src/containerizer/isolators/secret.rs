@@ -14,6 +14,7 @@ use rustix::mount::{
 };
 
 use super::super::sys;
+use super::error::VolumeMountError;
 
 /// Its name in its own file system.
 const NAME: &str = "secret";
@@ -25,7 +26,7 @@ const ASIDE: &str = "/proc";
 ///
 /// # Errors
 /// A sentence.
-pub(super) fn file(secret: &[u8]) -> Result<OwnedFd, String> {
+pub(super) fn file(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
     let made = || -> Result<OwnedFd, Error> {
         let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
         fsconfig_set_string(context.as_fd(), "mode", "0755")?;
@@ -40,14 +41,16 @@ pub(super) fn file(secret: &[u8]) -> Result<OwnedFd, String> {
         written.map_err(|error| Error::from_io_error(&error).unwrap_or(Error::IO))?;
         Ok(mount)
     };
-    made().map_err(|error| format!("cannot create an in-memory file for a secret: {error}"))
+    made().map_err(|errno| VolumeMountError::SecretFile {
+        error: errno.into(),
+    })
 }
 
 /// The secret in memory, for who may make no file systems yet.
 ///
 /// # Errors
 /// A sentence.
-pub(super) fn text(secret: &[u8]) -> Result<OwnedFd, String> {
+pub(super) fn text(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
     let made = || -> std::io::Result<File> {
         let mut file = File::from(memfd_create(NAME, MemfdFlags::CLOEXEC)?);
         file.write_all(secret)?;
@@ -56,7 +59,7 @@ pub(super) fn text(secret: &[u8]) -> Result<OwnedFd, String> {
     };
     made()
         .map(OwnedFd::from)
-        .map_err(|error| format!("cannot create an in-memory file for a secret: {error}"))
+        .map_err(|error| VolumeMountError::SecretFile { error })
 }
 
 /// Makes a [`file`] of a [`text`].

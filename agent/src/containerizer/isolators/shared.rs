@@ -9,6 +9,7 @@ use nix::sched::CloneFlags;
 use super::super::protocol::messages::Launch;
 use super::super::sys;
 use super::super::sys::Refuses;
+use super::error::VolumeMountError;
 use super::spec::{IsolationSpec, Mounted, Target};
 use super::volumes::{is_directory, refusals, target_of};
 use crate::core::confinement::Source;
@@ -24,7 +25,7 @@ pub(super) fn add(
     launch: &Launch,
     passed: Vec<OwnedFd>,
     spec: &mut IsolationSpec,
-) -> Result<(), String> {
+) -> Result<(), VolumeMountError> {
     let (Some(asked), Some(mounts)) = (&launch.confinement, &mut spec.mounts) else {
         return Ok(());
     };
@@ -32,9 +33,9 @@ pub(super) fn add(
     let mounted = |tree: OwnedFd, target, refuses| {
         if !taken_inside {
             sys::restrict(tree.as_fd(), refuses)
-                .map_err(|errno| format!("cannot mount a shared volume: {}", errno.desc()))?;
+                .map_err(|errno| VolumeMountError::MountShared { errno })?;
         }
-        Ok::<_, String>(Mounted {
+        Ok::<_, VolumeMountError>(Mounted {
             tree,
             target,
             refuses,
@@ -46,7 +47,7 @@ pub(super) fn add(
     for volume in &asked.volumes {
         if matches!(volume.source, Some(Source::Shared(_))) {
             let tree = passed.next();
-            let tree = tree.ok_or("the launcher did not receive a shared volume")?;
+            let tree = tree.ok_or(VolumeMountError::SharedNotReceived)?;
             let target = target_of(launch, volume, is_directory(tree.as_fd()))?;
             mounts
                 .volumes

@@ -20,6 +20,7 @@ use nix::unistd::{Gid, Uid, fchownat};
 use super::super::protocol::messages::{Launch, SetUp};
 use super::super::sys;
 use super::super::sys::Refuses;
+use super::error::{HostTargetError, IsolateError, IsolatorProbeError, VolumeMountError};
 use super::spec::{Mounted, Target};
 use super::{Host, Isolate, IsolationSpec, secret};
 use crate::core::confinement::{Source, Volume};
@@ -62,11 +63,11 @@ impl Volumes {
         launch: &Launch,
         volume: &Volume,
         spec: &mut IsolationSpec,
-    ) -> Result<(), String> {
+    ) -> Result<(), VolumeMountError> {
         let owner = Owner::of(launch);
         let sandbox_path = bytes_to_path(&launch.directory);
-        let sandbox = folder(&sandbox_path)
-            .map_err(|errno| format!("the sandbox cannot be opened: {}", errno.desc()))?;
+        let sandbox =
+            folder(&sandbox_path).map_err(|errno| VolumeMountError::OpenSandbox { errno })?;
         let taken_inside = spec.mounts.as_ref().is_some_and(|m| m.taken_inside);
         let (source, path, is_secret) = match &volume.source {
             Some(Source::Secret(secret)) => {
@@ -89,15 +90,16 @@ impl Volumes {
         let target = target_of(launch, volume, !is_secret && is_directory(source.as_fd()))?;
         let refuses = refusals(volume);
         let populate = volume.populate.then(|| source.try_clone()).transpose();
-        let populate = populate.map_err(|error| format!("{}: {error}", path.display()))?;
+        let populate = populate.map_err(|error| VolumeMountError::DuplicateDescriptor {
+            path: path.clone(),
+            error,
+        })?;
         let tree = if is_secret || taken_inside {
             source
         } else {
             sys::clone_tree(source.as_fd())
                 .and_then(|tree| sys::restrict(tree.as_fd(), refuses).map(|()| tree))
-                .map_err(|errno| {
-                    format!("{} cannot be mounted: {}", path.display(), errno.desc())
-                })?
+                .map_err(|errno| VolumeMountError::Mount { path, errno })?
         };
         mounts.volumes.push(Mounted {
             tree,
@@ -117,7 +119,7 @@ impl Volumes {
         volume: &Volume,
         sandbox: BorrowedFd<'_>,
         sandbox_path: &Path,
-    ) -> Result<(OwnedFd, PathBuf), String> {
+    ) -> Result<(OwnedFd, PathBuf), VolumeMountError> {
         let owner = Owner::of(launch);
         match &volume.source {
             Some(Source::Host(path)) => {
@@ -131,33 +133,30 @@ impl Volumes {
             Some(Source::Parent(path)) => {
                 // `<executor's sandbox>/containers/<container>`.
                 let executors = sandbox_path.ancestors().nth(2).unwrap_or(sandbox_path);
-                let parent = folder(executors).map_err(|errno| {
-                    format!("the executor's sandbox cannot be opened: {}", errno.desc())
-                })?;
+                let parent = folder(executors)
+                    .map_err(|errno| VolumeMountError::OpenExecutorSandbox { errno })?;
                 open_in_sandbox(parent.as_fd(), executors, path, owner)
             }
             Some(Source::Persistent(path)) => {
                 let path = Path::new(path);
-                let opened = folder(path).map_err(|errno| {
-                    format!("the persistent volume cannot be opened: {}", errno.desc())
-                })?;
+                let opened =
+                    folder(path).map_err(|errno| VolumeMountError::OpenPersistent { errno })?;
                 Ok((opened, path.to_owned()))
             }
             Some(Source::Driver(path)) => {
                 let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC);
                 let opened = openat2(AT_FDCWD, path.as_str(), how).map_err(|errno| {
-                    format!(
-                        "cannot open {path} of the GPU's CDI specification: {}; generate the \
-                         specification again after a driver update",
-                        errno.desc()
-                    )
+                    VolumeMountError::OpenDriverFile {
+                        path: path.clone(),
+                        errno,
+                    }
                 })?;
                 Ok((opened, path.into()))
             }
             Some(
                 Source::Secret(_) | Source::Named(_) | Source::External(_) | Source::Shared(_),
             )
-            | None => Err("a volume has no source".to_owned()),
+            | None => Err(VolumeMountError::NoSource),
         }
     }
 
@@ -166,7 +165,7 @@ impl Volumes {
         &self,
         path: &Path,
         user: Option<&(u32, u32, Vec<u32>)>,
-    ) -> Result<OwnedFd, String> {
+    ) -> Result<OwnedFd, VolumeMountError> {
         let allowed = self.host_paths.iter().filter_map(|root| {
             let below = path.strip_prefix(root).ok()?;
             Some((root, below))
@@ -174,43 +173,29 @@ impl Volumes {
         // The innermost of nested ones has the last word on links.
         let (root, below) = allowed
             .max_by_key(|(root, _)| root.components().count())
-            .ok_or_else(|| {
-                let folders: Vec<String> = self
-                    .host_paths
-                    .iter()
-                    .map(|root| root.display().to_string())
-                    .collect();
-                let folders = if folders.is_empty() {
-                    "no directory is".to_owned()
-                } else {
-                    format!("{} are", folders.join(", "))
-                };
-                format!(
-                    "the host path {} is not allowed for tasks ({folders}); the operator can \
-                     allow it with --host-path-volumes",
-                    path.display()
-                )
+            .ok_or_else(|| VolumeMountError::HostPathNotAllowed {
+                path: path.to_owned(),
+                allowed: self.host_paths.clone(),
             })?;
         let opened = folder(root)
             .and_then(|root| sys::with_fs_user(user, || open_or_make(root.as_fd(), below))?);
         let opened = opened.map_err(|errno| match errno {
-            Errno::EXDEV | Errno::ELOOP => format!(
-                "the host path {} resolves outside {}, the directory that tasks may mount from",
-                path.display(),
-                root.display()
-            ),
-            Errno::EACCES => format!(
-                "the task's host user has no permission to open or create the host path {}; \
-                 change the permissions of the directories above it, or choose another host user",
-                path.display()
-            ),
-            other => format!("the host path {}: {}", path.display(), other.desc()),
+            Errno::EXDEV | Errno::ELOOP => VolumeMountError::HostPathEscapes {
+                path: path.to_owned(),
+                root: root.clone(),
+            },
+            Errno::EACCES => VolumeMountError::HostPathDenied {
+                path: path.to_owned(),
+            },
+            errno => VolumeMountError::OpenHostPath {
+                path: path.to_owned(),
+                errno,
+            },
         })?;
         if is_kernels(opened.as_fd()) {
-            return Err(format!(
-                "the host path {} is on a kernel file system",
-                path.display()
-            ));
+            return Err(VolumeMountError::HostPathOnKernelFs {
+                path: path.to_owned(),
+            });
         }
         Ok(opened)
     }
@@ -221,17 +206,19 @@ impl Isolate for Volumes {
         self.isolator
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, String> {
+    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
         self.mounts = host.own_mounts;
         match (self.isolator, self.mounts) {
-            (Isolator::VolumeHostPath, false) => Err("it needs filesystem/linux".to_owned()),
+            (Isolator::VolumeHostPath, false) => Err(IsolatorProbeError::NeedsFilesystemIsolator),
             (Isolator::VolumeHostPath, true) if self.host_paths.is_empty() => {
                 Ok("no host directory is allowed for tasks".to_owned())
             }
             (Isolator::VolumeHostPath, true) => {
                 for root in &self.host_paths {
-                    folder(root)
-                        .map_err(|errno| format!("{}: {}", root.display(), errno.desc()))?;
+                    folder(root).map_err(|errno| IsolatorProbeError::HostPathRoot {
+                        path: root.clone(),
+                        errno,
+                    })?;
                 }
                 let folders: Vec<String> = self
                     .host_paths
@@ -247,7 +234,7 @@ impl Isolate for Volumes {
         }
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), String> {
+    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         let volumes = launch.confinement.iter().flat_map(|c| &c.volumes);
         for volume in volumes.filter(|volume| self.is_mine(volume)) {
             self.add(launch, volume, spec)?;
@@ -261,7 +248,7 @@ pub(super) fn target_of(
     launch: &Launch,
     volume: &Volume,
     directory: bool,
-) -> Result<Target, String> {
+) -> Result<Target, VolumeMountError> {
     let target = Path::new(&volume.container_path);
     if target.is_absolute() && launch.root.is_some() {
         return Ok(Target::Image(target.to_owned()));
@@ -273,12 +260,9 @@ pub(super) fn target_of(
     let sandbox = bytes_to_path(&launch.directory);
     let made = folder(&sandbox)
         .and_then(|sandbox| make_below(sandbox.as_fd(), target, directory, Owner::of(launch)));
-    made.map_err(|errno| {
-        format!(
-            "cannot create the mount point for the volume at {}: {}",
-            target.display(),
-            errno.desc()
-        )
+    made.map_err(|errno| VolumeMountError::MountPoint {
+        path: target.to_owned(),
+        errno,
     })?;
     Ok(Target::Sandbox {
         sandbox: match &launch.root {
@@ -439,23 +423,20 @@ fn is_kernels(fd: BorrowedFd<'_>) -> bool {
     .contains(&stat.filesystem_type())
 }
 
-fn check_machine_target(path: &Path) -> Result<(), String> {
-    let refuse = |why: &str| {
-        Err(format!(
-            "cannot mount the volume at {}: {why}; a task without an image can mount volumes \
-             only at relative paths, or over paths that exist on the host",
-            path.display()
-        ))
+fn check_machine_target(path: &Path) -> Result<(), VolumeMountError> {
+    let refuse = |cause| {
+        let path = path.to_owned();
+        Err(VolumeMountError::HostTarget { path, cause })
     };
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
     if path == Path::new("/") || path.starts_with("/dev") {
-        return refuse("that path is reserved for the host");
+        return refuse(HostTargetError::Reserved);
     }
     match openat2(AT_FDCWD, path, how) {
-        Err(errno) => refuse(errno.desc()),
-        Ok(place) if is_kernels(place.as_fd()) => refuse("that path is on a kernel file system"),
+        Err(errno) => refuse(HostTargetError::Open { errno }),
+        Ok(place) if is_kernels(place.as_fd()) => refuse(HostTargetError::KernelFs),
         Ok(_) => Ok(()),
     }
 }
@@ -466,15 +447,12 @@ fn open_in_sandbox(
     sandbox_path: &Path,
     path: &str,
     owner: Owner,
-) -> Result<(OwnedFd, PathBuf), String> {
+) -> Result<(OwnedFd, PathBuf), VolumeMountError> {
     let path = Path::new(path);
     let opened = open_below(sandbox, path).or_else(|_| make_below(sandbox, path, true, owner));
-    let opened = opened.map_err(|errno| {
-        format!(
-            "the sandbox path {} cannot be used: {}",
-            path.display(),
-            errno.desc()
-        )
+    let opened = opened.map_err(|errno| VolumeMountError::OpenSandboxPath {
+        path: path.to_owned(),
+        errno,
     })?;
     Ok((opened, sandbox_path.join(path)))
 }
@@ -484,14 +462,12 @@ fn link(
     sandbox: BorrowedFd<'_>,
     source: &Path,
     owner: Owner,
-) -> Result<(), String> {
+) -> Result<(), VolumeMountError> {
     let target = Path::new(&volume.container_path);
     if volume.read_only || target.is_absolute() {
-        return Err(format!(
-            "the volume at {} is read-only or at an absolute path, which requires the isolator \
-             filesystem/linux on this agent",
-            target.display()
-        ));
+        return Err(VolumeMountError::NeedsFilesystemIsolator {
+            path: target.to_owned(),
+        });
     }
     let placed = (|| -> Result<(), Errno> {
         let (parent, name) = match (target.parent(), target.file_name()) {
@@ -506,12 +482,9 @@ fn link(
         nix::unistd::symlinkat(source, &parent, Path::new(name))?;
         owner.take(parent.as_fd(), Path::new(name))
     })();
-    placed.map_err(|errno| {
-        format!(
-            "cannot create the mount point for the volume at {}: {}",
-            target.display(),
-            errno.desc()
-        )
+    placed.map_err(|errno| VolumeMountError::MountPoint {
+        path: target.to_owned(),
+        errno,
     })
 }
 
@@ -552,7 +525,7 @@ mod tests {
             (folder.path().join("closed"), "--host-path-volumes"),
             (PathBuf::from("/etc"), "--host-path-volumes"),
         ] {
-            let error = volumes.open_host(&bad, None).unwrap_err();
+            let error = volumes.open_host(&bad, None).unwrap_err().to_string();
             assert!(error.contains(why), "{}: {error}", bad.display());
         }
     }
@@ -561,7 +534,8 @@ mod tests {
     fn the_kernels_own_files_are_no_volumes() {
         let error = volumes(&[Path::new("/")])
             .open_host(Path::new("/proc/sys"), None)
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("kernel"), "{error}");
     }
 
@@ -583,7 +557,9 @@ mod tests {
         link(&volume, root.as_fd(), &path, Owner(None)).unwrap();
         assert!(sandbox.path().join("deep/data/file").exists());
         volume.read_only = true;
-        let refused = link(&volume, root.as_fd(), &path, Owner(None)).unwrap_err();
+        let refused = link(&volume, root.as_fd(), &path, Owner(None))
+            .unwrap_err()
+            .to_string();
         assert!(refused.contains("filesystem/linux"), "{refused}");
     }
 

@@ -10,9 +10,9 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 
 use super::super::init::process::TERMINAL_FD;
-use super::super::protocol::messages::ENDING;
 use super::super::sys;
 use super::Launcher;
+use super::error::TerminalLookupError;
 use super::exec::is_alive;
 
 impl Launcher {
@@ -25,7 +25,7 @@ impl Launcher {
     /// The same with a new terminal in the container's `/dev/pts`.
     pub(in super::super) fn open_terminal(&mut self, container: u64) {
         let terminal = self.new_terminal(container);
-        self.send_terminal(terminal.ok_or_else(|| "the container has no terminals".to_owned()));
+        self.send_terminal(terminal.ok_or(TerminalLookupError::CannotAllocate));
     }
 
     fn new_terminal(&self, container: u64) -> Option<OwnedFd> {
@@ -46,7 +46,7 @@ impl Launcher {
         terminal.ok().filter(|terminal| sys::is_terminal(terminal))
     }
 
-    fn send_terminal(&mut self, terminal: Result<OwnedFd, String>) {
+    fn send_terminal(&mut self, terminal: Result<OwnedFd, TerminalLookupError>) {
         let Some(socket) = self.sessions.passed() else {
             return;
         };
@@ -58,26 +58,25 @@ impl Launcher {
                 let control = [ControlMessage::ScmRights(&passed)];
                 sendmsg::<()>(socket.as_raw_fd(), &parts, &control, flags, None)
             }
-            Err(sentence) => {
+            Err(error) => {
+                let sentence = error.to_string();
                 let parts = [IoSlice::new(sentence.as_bytes())];
                 sendmsg::<()>(socket.as_raw_fd(), &parts, &[], flags, None)
             }
         };
     }
 
-    fn terminal_of(&self, container: u64) -> Result<OwnedFd, String> {
+    fn terminal_of(&self, container: u64) -> Result<OwnedFd, TerminalLookupError> {
         let container = self.containers.get(&container);
         let container = container.filter(|container| container.can_be_entered());
-        let process = container.ok_or(ENDING)?.handle().map_err(|_| ENDING)?;
+        let process = container.ok_or(TerminalLookupError::Exiting)?.handle();
+        let process = process.map_err(|_| TerminalLookupError::Exiting)?;
         let terminal = sys::pidfd_getfd(process.as_fd(), TERMINAL_FD);
         match terminal {
             Ok(terminal) if sys::is_terminal(&terminal) => Ok(terminal),
-            Ok(_) | Err(Errno::EBADF) => Err("the task has no terminal".to_owned()),
-            Err(Errno::ESRCH) => Err(ENDING.to_owned()),
-            Err(errno) => Err(format!(
-                "cannot get the terminal from the container's init process: {}",
-                errno.desc()
-            )),
+            Ok(_) | Err(Errno::EBADF) => Err(TerminalLookupError::NoTerminal),
+            Err(Errno::ESRCH) => Err(TerminalLookupError::Exiting),
+            Err(errno) => Err(TerminalLookupError::GetDescriptor { errno }),
         }
     }
 }

@@ -33,6 +33,7 @@ use super::super::sys;
 use super::super::sys::Fork;
 use super::Launcher;
 use super::container::Container;
+use super::error::ContainerSpawnError;
 use super::start::Begun;
 
 /// How many retries before an exec init that does not end is killed.
@@ -83,11 +84,13 @@ impl Sessions {
     }
 
     /// Those that came with an order to start a program beside another.
-    pub(super) fn take_streams(&mut self) -> Result<[OwnedFd; 3], String> {
+    pub(super) fn take_streams(&mut self) -> Result<[OwnedFd; 3], ContainerSpawnError> {
         let mut passed = self.passed.drain(..3.min(self.passed.len()));
         match (passed.next(), passed.next(), passed.next()) {
             (Some(input), Some(output), Some(error)) => Ok([input, output, error]),
-            _ => Err("the launcher did not receive the session's file descriptors".to_owned()),
+            _ => Err(ContainerSpawnError::NotReceived {
+                what: "the session's file descriptors",
+            }),
         }
     }
 
@@ -206,12 +209,16 @@ impl Launcher {
         let streams = self.sessions.take_streams();
         let id = enter.session;
         let entered = streams.and_then(|streams| self.try_enter(enter, streams));
-        if let Err(message) = entered {
-            self.tell(news::Kind::Refused(Failed::new(id, message)));
+        if let Err(error) = entered {
+            self.tell(news::Kind::Refused(Failed::new(id, error.to_string())));
         }
     }
 
-    fn try_enter(&mut self, enter: Enter, streams: [OwnedFd; 3]) -> Result<(), String> {
+    fn try_enter(
+        &mut self,
+        enter: Enter,
+        streams: [OwnedFd; 3],
+    ) -> Result<(), ContainerSpawnError> {
         let Enter {
             session,
             name,
@@ -219,7 +226,10 @@ impl Launcher {
             terminal,
         } = enter;
         let uuid = uuid::Uuid::try_parse(&name)
-            .map_err(|_| format!("the session name {name:?} is not a valid UUID"))?
+            .map_err(|_| ContainerSpawnError::InvalidUuid {
+                what: "session name",
+                name,
+            })?
             .as_u128();
         let stdio = Stdio::Passed { streams, terminal };
         let exec_init = self.exec_init(uuid, launch.id, &launch, stdio, Life::Session)?;
@@ -248,28 +258,33 @@ impl Launcher {
         launch: &Launch,
         stdio: Stdio,
         life: Life,
-    ) -> Result<ExecInit, String> {
+    ) -> Result<ExecInit, ContainerSpawnError> {
         let container = self
             .containers
             .get_mut(&container)
             .filter(|container| container.can_be_entered())
-            .ok_or(ENDING)?;
+            .ok_or(ContainerSpawnError::Exiting)?;
         // What is entered may be there when the task has ended.
         container.orders = None;
         let container_uuid = container.uuid;
-        let handle = container.handle().map_err(|_| ENDING)?;
+        let handle = container
+            .handle()
+            .map_err(|_| ContainerSpawnError::Exiting)?;
         let namespaces = foreign_namespaces(container.init)
-            .map_err(|error| format!("cannot inspect the container's namespaces: {error}"))?;
+            .map_err(|error| ContainerSpawnError::InspectNamespaces { error })?;
         // The number was the container's all along: its handle still names a process.
         if !is_alive(&handle) {
-            return Err(ENDING.to_owned());
+            return Err(ContainerSpawnError::Exiting);
         }
         let around = self.group_around(container_uuid);
         let entrances = around.map_or_else(|| Ok(Vec::new()), Group::open_entrances)?;
         let hardening = self.isolators.enter(launch)?;
         let task = task_plan(launch, entrances, self.open_files, true, hardening)?;
         let user_namespace = match launch.id_map {
-            Some(_) => Some(self.user_namespace_around(container_uuid).ok_or(ENDING)?),
+            Some(_) => Some(
+                self.user_namespace_around(container_uuid)
+                    .ok_or(ContainerSpawnError::Exiting)?,
+            ),
             None => None,
         };
         let is_on_host = !launch.is_in_image();
@@ -313,10 +328,10 @@ impl Launcher {
         launch: &Launch,
         uuid: u128,
         (parent, folder): (u64, OwnedFd),
-    ) -> Result<Begun, String> {
+    ) -> Result<Begun, ContainerSpawnError> {
         // Not the container's, where it may be anything.
         let nothing = File::open("/dev/null");
-        let nothing = nothing.map_err(|error| format!("cannot open /dev/null: {error}"))?;
+        let nothing = nothing.map_err(|error| ContainerSpawnError::OpenDevNull { error })?;
         let stdio = Stdio::Logged {
             nothing: nothing.into(),
             folder,
@@ -352,7 +367,7 @@ impl Launcher {
 
     /// Forks into the pid namespace of the container, where it has one. That namespace is the
     /// children's alone: this process stays in its own, and so do its later children.
-    fn fork_exec_init(&mut self, exec_init: ExecInit) -> Result<Pid, String> {
+    fn fork_exec_init(&mut self, exec_init: ExecInit) -> Result<Pid, ContainerSpawnError> {
         let enters_pids = exec_init.namespaces.contains(CloneFlags::CLONE_NEWPID);
         let forked = if enters_pids {
             fork_beside(&exec_init.container, CloneFlags::empty())
@@ -363,8 +378,8 @@ impl Launcher {
             Ok(Fork::Child) => exec_init.run(&mut self.stack),
             Ok(Fork::Parent(pid)) => Ok(pid),
             // A namespace whose first process is gone takes no more.
-            Err(Errno::ENOMEM) => Err(ENDING.to_owned()),
-            Err(errno) => Err(format!("cannot enter the container: {}", errno.desc())),
+            Err(Errno::ENOMEM) => Err(ContainerSpawnError::Exiting),
+            Err(errno) => Err(ContainerSpawnError::Enter { errno }),
         }
     }
 

@@ -15,6 +15,7 @@
 
 mod attach;
 mod container;
+mod error;
 mod exec;
 mod exit;
 mod pool;
@@ -325,8 +326,8 @@ impl Launcher {
                 Some(order::Kind::SetUp(set_up)) => self.set_up(&set_up),
                 Some(order::Kind::Launch(launch)) => {
                     let id = launch.id;
-                    if let Err(message) = self.launch(launch) {
-                        self.tell(news::Kind::Failed(Failed::new(id, message)));
+                    if let Err(error) = self.launch(launch) {
+                        self.tell(news::Kind::Failed(Failed::new(id, error.to_string())));
                     }
                 }
                 Some(order::Kind::Terminate(id)) => {
@@ -356,8 +357,8 @@ impl Launcher {
         let folder = Path::new(OsStr::from_bytes(&set_up.journal));
         let taken_over = match TakenOver::of(folder) {
             Ok(taken_over) => taken_over,
-            Err(clause) => {
-                ready.refused = Some(clause);
+            Err(error) => {
+                ready.refused = Some(error.to_string());
                 return self.tell(news::Kind::Ready(ready));
             }
         };

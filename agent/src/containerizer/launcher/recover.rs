@@ -23,6 +23,7 @@ use super::super::protocol::plan::Program;
 use super::super::sys;
 use super::container;
 use super::container::{Container, MemoryWatch};
+use super::error::JournalTakeoverError;
 use super::{Launcher, NAME, TOKEN_RECOVERED};
 
 const LOCK: &str = "launcher.lock";
@@ -44,8 +45,11 @@ impl TakenOver {
     ///
     /// # Errors
     /// Why not, as a clause.
-    pub(in super::super) fn of(folder: &Path) -> Result<Self, String> {
-        let failed = |error: io::Error| format!("{} cannot be used: {error}", folder.display());
+    pub(in super::super) fn of(folder: &Path) -> Result<Self, JournalTakeoverError> {
+        let failed = |error| JournalTakeoverError::Unusable {
+            path: folder.to_owned(),
+            error,
+        };
         let lock = take_lock(folder)?;
         let boot_id = boot_id().map_err(failed)?;
         let past = journal::read(folder, boot_id).map_err(failed)?;
@@ -70,9 +74,12 @@ impl TakenOver {
 
 /// Takes the lock that only one launcher of a work folder holds. It is let go when that process
 /// has ended, and with it every fork that had not yet come so far as to enter the journal.
-fn take_lock(folder: &Path) -> Result<File, String> {
+fn take_lock(folder: &Path) -> Result<File, JournalTakeoverError> {
     let path = folder.join(LOCK);
-    let failed = |error: io::Error| format!("{} cannot be locked: {error}", path.display());
+    let failed = |error| JournalTakeoverError::Lock {
+        path: path.clone(),
+        error,
+    };
     let mut file = File::options()
         .create(true)
         .truncate(false)
@@ -104,10 +111,7 @@ fn take_lock(folder: &Path) -> Result<File, String> {
         }
         thread::sleep(LOOK_AGAIN);
     }
-    Err(format!(
-        "{} is locked by a previous launcher that has not exited",
-        path.display()
-    ))
+    Err(JournalTakeoverError::StillLocked { path })
 }
 
 /// Whether the process of this number is a launcher; the one that wrote the number may have ended

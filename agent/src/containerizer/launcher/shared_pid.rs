@@ -22,6 +22,7 @@ use super::super::init::shared_pid::be_first;
 use super::super::sys;
 use super::super::sys::Fork;
 use super::Launcher;
+use super::error::ContainerSpawnError;
 use super::exec::{foreign_namespaces, is_alive};
 
 /// Shared process namespaces, by the uuid of the executor's run.
@@ -56,13 +57,14 @@ impl Launcher {
     pub(in super::super) fn shared_pid(
         &mut self,
         name: u128,
-    ) -> Result<(OwnedFd, OwnedFd), String> {
+    ) -> Result<(OwnedFd, OwnedFd), ContainerSpawnError> {
         let there = self.shared_pids.0.get(&name);
         if !there.is_some_and(|shared_pid| is_alive(&shared_pid.process)) {
             let shared_pid = match self.find_shared_pid(name) {
                 Some(shared_pid) => shared_pid,
-                None => begin()
-                    .map_err(|errno| format!("cannot create a PID namespace: {}", errno.desc()))?,
+                None => {
+                    begin().map_err(|errno| ContainerSpawnError::CreatePidNamespace { errno })?
+                }
             };
             self.shared_pids.0.insert(name, shared_pid);
         }
@@ -72,10 +74,8 @@ impl Launcher {
         });
         match copies {
             Some(Ok(copies)) => Ok(copies),
-            Some(Err(error)) => Err(format!(
-                "cannot enter its executor's PID namespace: {error}"
-            )),
-            None => Err("its executor's PID namespace no longer exists".to_owned()),
+            Some(Err(error)) => Err(ContainerSpawnError::EnterPidNamespace { error }),
+            None => Err(ContainerSpawnError::PidNamespaceGone),
         }
     }
 

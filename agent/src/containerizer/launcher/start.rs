@@ -11,27 +11,33 @@ use super::super::isolators::cgroups::Group;
 use super::super::isolators::{IsolationSpec, Mounts};
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::messages::{Launch, Next};
-use super::super::protocol::plan::{Program, startup, task_plan, wrap, wrapper_failure};
+use super::super::protocol::plan::{Program, startup, task_plan, wrap};
 use super::super::sys;
 use super::super::sys::{Entrance, Fork, Wrapper};
 use super::Launcher;
 use super::container::{Container, MemoryWatch};
+use super::error::ContainerSpawnError;
 use super::exec::fork_beside;
 use super::pool::{Kind, Orders};
 
 impl Launcher {
     /// Gives one container an init.
-    pub(in super::super) fn launch(&mut self, launch: Launch) -> Result<(), String> {
+    pub(in super::super) fn launch(&mut self, launch: Launch) -> Result<(), ContainerSpawnError> {
         let id = launch.id;
         let uuid = uuid::Uuid::try_parse(&launch.name)
-            .map_err(|_| format!("the container name {:?} is not a valid UUID", launch.name))?
+            .map_err(|_| ContainerSpawnError::InvalidUuid {
+                what: "container name",
+                name: launch.name.clone(),
+            })?
             .as_u128();
         let beside = match launch.beside {
             Some(number) => {
                 let folder = self.sessions.passed();
                 Some((
                     number,
-                    folder.ok_or("the launcher did not receive the container's file descriptor")?,
+                    folder.ok_or(ContainerSpawnError::NotReceived {
+                        what: "the container's file descriptor",
+                    })?,
                 ))
             }
             None => None,
@@ -41,22 +47,26 @@ impl Launcher {
             true => Some(
                 self.sessions
                     .passed()
-                    .ok_or("the launcher did not receive the container's network namespace")?,
+                    .ok_or(ContainerSpawnError::NotReceived {
+                        what: "the container's network namespace",
+                    })?,
             ),
             false => None,
         };
         let shared = (0..launch.n_shared).map(|_| self.sessions.passed());
         let shared: Option<Vec<OwnedFd>> = shared.collect();
-        let shared = shared.ok_or("the launcher did not receive the container's shared volumes")?;
+        let shared = shared.ok_or(ContainerSpawnError::NotReceived {
+            what: "the container's shared volumes",
+        })?;
         // Who is beside another shares its processes only as long as that is.
         let shared_pid = match beside {
             Some(_) => None,
             None => launch.pod.as_deref().map(run_uuid).transpose()?,
         };
-        let journal = self.journal.as_mut().ok_or("the launcher is not set up")?;
+        let journal = self.journal.as_mut().ok_or(ContainerSpawnError::NotSetUp)?;
         let file = journal
             .enter()
-            .map_err(|error| format!("cannot record the container in the journal: {error}"))?;
+            .map_err(|error| ContainerSpawnError::Journal { error })?;
         let begun = match beside {
             Some(beside) => self.begin_beside(&launch, uuid, beside),
             None => self.begin(&launch, uuid, (network, shared)),
@@ -68,7 +78,7 @@ impl Launcher {
             beside,
         } = match begun {
             Ok(begun) => begun,
-            Err(clause) => {
+            Err(error) => {
                 self.isolators.cleanup(&launch.name);
                 if let Some(shared_pid) = shared_pid {
                     self.leave_shared_pid(shared_pid);
@@ -76,7 +86,7 @@ impl Launcher {
                 if let Some(journal) = &mut self.journal {
                     journal.leave(file);
                 }
-                return Err(clause);
+                return Err(error);
             }
         };
         self.by_pid.insert(init.as_raw(), id);
@@ -118,7 +128,7 @@ impl Launcher {
         launch: &Launch,
         uuid: u128,
         (network, shared): (Option<OwnedFd>, Vec<OwnedFd>),
-    ) -> Result<Begun, String> {
+    ) -> Result<Begun, ContainerSpawnError> {
         let (isolation, mut group) = self.isolators.prepare(launch, shared)?;
         match self.begin_behind(launch, uuid, (isolation, network), group.as_ref()) {
             Ok((init, orders)) => Ok(Begun {
@@ -127,11 +137,11 @@ impl Launcher {
                 group,
                 beside: None,
             }),
-            Err(clause) => {
+            Err(error) => {
                 if let Some(group) = &mut group {
                     group.remove();
                 }
-                Err(clause)
+                Err(error)
             }
         }
     }
@@ -147,7 +157,7 @@ impl Launcher {
         uuid: u128,
         (isolation, network): (IsolationSpec, Option<OwnedFd>),
         group: Option<&Group>,
-    ) -> Result<(Pid, Option<Orders>), String> {
+    ) -> Result<(Pid, Option<Orders>), ContainerSpawnError> {
         let terminal = launch.confinement.as_ref().and_then(|c| c.terminal);
         let kind = Kind::of(launch, &isolation);
         let shared_pid = match launch.pod.as_deref().map(run_uuid).transpose()? {
@@ -177,7 +187,9 @@ impl Launcher {
         .starting_with(startup)
         .entering(isolation.id_mapped);
         if !launch.wrapper().is_empty() {
-            let wrapper = self.wrapper(launch).map_err(wrapper_failure)?;
+            let wrapper = self
+                .wrapper(launch)
+                .map_err(|errno| ContainerSpawnError::Wrapper { errno })?;
             task = wrap(task, launch, wrapper)?;
         }
         if let Some(kind) = follows
@@ -226,19 +238,19 @@ impl Launcher {
         match forked {
             Ok(Fork::Child) => init.run(&mut self.stack),
             Ok(Fork::Parent(pid)) => Ok((pid, ours)),
-            Err(errno) => Err(format!(
-                "cannot fork a process: {}; the machine may have too many processes",
-                errno.desc()
-            )),
+            Err(errno) => Err(ContainerSpawnError::Fork { errno }),
         }
     }
 }
 
 /// An executor's run by its name.
-fn run_uuid(name: &str) -> Result<u128, String> {
+fn run_uuid(name: &str) -> Result<u128, ContainerSpawnError> {
     uuid::Uuid::try_parse(name)
         .map(|id| id.as_u128())
-        .map_err(|_| format!("the executor's run id {name:?} is not a valid UUID"))
+        .map_err(|_| ContainerSpawnError::InvalidUuid {
+            what: "executor's run id",
+            name: name.to_owned(),
+        })
 }
 
 /// A container that has an init.

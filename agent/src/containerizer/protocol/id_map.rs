@@ -7,6 +7,14 @@
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+/// A user or group id has no mapping in the container's user namespace.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the container has no user {uid}:{gid}; choose its main user or ids below {RANGE_LEN}")]
+pub(crate) struct UnmappedUserError {
+    uid: u32,
+    gid: u32,
+}
+
 /// How many ids a range has.
 pub(in super::super) const RANGE_LEN: u32 = 1 << 16;
 
@@ -85,13 +93,9 @@ impl IdMap {
     pub(in super::super) fn host_ids(
         &self,
         (uid, gid, groups): (u32, u32, &[u32]),
-    ) -> Result<(u32, u32, Vec<u32>), String> {
+    ) -> Result<(u32, u32, Vec<u32>), UnmappedUserError> {
         let ids = self.uids.host_id(uid).zip(self.gids.host_id(gid));
-        let (host_uid, host_gid) = ids.ok_or_else(|| {
-            format!(
-                "the container has no user {uid}:{gid}; choose its main user or ids below {RANGE_LEN}"
-            )
-        })?;
+        let (host_uid, host_gid) = ids.ok_or(UnmappedUserError { uid, gid })?;
         let mut groups: Vec<u32> = groups
             .iter()
             .filter_map(|gid| self.gids.host_id(*gid))

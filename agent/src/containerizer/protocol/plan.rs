@@ -7,9 +7,19 @@ use nix::errno::Errno;
 use super::super::sys::{
     Credentials, Entrance, Hardening, Stage, Startup, TaskPlan, WindowSize, Wrapper,
 };
+use super::id_map::UnmappedUserError;
 use super::messages::Launch;
 use crate::core::confinement::Terminal;
 use crate::core::image::SANDBOX;
+
+/// Why a launch cannot be converted into the arguments of its system calls.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TaskPlanError {
+    #[error("{what} contains a NUL byte; remove it")]
+    NulByte { what: &'static str },
+    #[error(transparent)]
+    UnmappedUser(#[from] UnmappedUserError),
+}
 
 /// Lays out everything that the start of the task needs.
 pub(in super::super) fn task_plan(
@@ -18,7 +28,7 @@ pub(in super::super) fn task_plan(
     open_files: (u64, u64),
     die_with_init: bool,
     mut hardening: Hardening,
-) -> Result<TaskPlan, String> {
+) -> Result<TaskPlan, TaskPlanError> {
     hardening.cgroup_namespace = launch.is_in_image();
     let path = launch
         .env
@@ -66,11 +76,11 @@ pub(in super::super) fn task_plan(
     .reading(input(launch)?))
 }
 
-fn text(what: &str, bytes: &[u8]) -> Result<CString, String> {
-    CString::new(bytes).map_err(|_| format!("{what} contains a NUL byte; remove it"))
+fn text(what: &'static str, bytes: &[u8]) -> Result<CString, TaskPlanError> {
+    CString::new(bytes).map_err(|_| TaskPlanError::NulByte { what })
 }
 
-fn texts(what: &str, list: &[String]) -> Result<Vec<CString>, String> {
+fn texts(what: &'static str, list: &[String]) -> Result<Vec<CString>, TaskPlanError> {
     list.iter()
         .map(|item| text(what, item.as_bytes()))
         .collect()
@@ -81,7 +91,7 @@ pub(in super::super) fn wrap(
     task: TaskPlan,
     launch: &Launch,
     wrapper: Wrapper,
-) -> Result<TaskPlan, String> {
+) -> Result<TaskPlan, TaskPlanError> {
     let mut argv = wrapper.command();
     argv.extend_from_slice(launch.wrapper());
     argv.push(launch.program.clone());
@@ -100,7 +110,7 @@ pub(in super::super) fn wrapper_failure(errno: Errno) -> String {
 }
 
 /// The steps before the container's main program. Further programs in it have none.
-pub(in super::super) fn startup(launch: &Launch) -> Result<Option<Box<Startup>>, String> {
+pub(in super::super) fn startup(launch: &Launch) -> Result<Option<Box<Startup>>, TaskPlanError> {
     let asked = launch.confinement.as_ref();
     let startup = asked.and_then(|asked| {
         let task = (&*launch.directory, &*launch.program, &*launch.env);
@@ -108,10 +118,12 @@ pub(in super::super) fn startup(launch: &Launch) -> Result<Option<Box<Startup>>,
         Some(Startup::new(steps, asked.stderr_to_stdout, task).map(Box::new))
     });
     let startup = startup.transpose();
-    startup.map_err(|_| "a path in its startup steps contains a NUL byte; remove it".to_owned())
+    startup.map_err(|_| TaskPlanError::NulByte {
+        what: "a path in its startup steps",
+    })
 }
 
-fn credentials(launch: &Launch) -> Result<Option<Credentials>, String> {
+fn credentials(launch: &Launch) -> Result<Option<Credentials>, TaskPlanError> {
     let Some(user) = &launch.user else {
         return Ok(None);
     };
@@ -129,11 +141,11 @@ fn credentials(launch: &Launch) -> Result<Option<Credentials>, String> {
 }
 
 /// The file of its sandbox that it reads.
-fn input(launch: &Launch) -> Result<Option<CString>, String> {
+fn input(launch: &Launch) -> Result<Option<CString>, TaskPlanError> {
     let name = launch.confinement.as_ref().and_then(|c| c.stdin.as_deref());
     let name = name.map(CString::new).transpose();
-    name.map_err(|_| {
-        "the name of its standard input file contains a NUL byte; remove it".to_owned()
+    name.map_err(|_| TaskPlanError::NulByte {
+        what: "the name of its standard input file",
     })
 }
 
@@ -295,6 +307,9 @@ mod tests {
         };
         let error =
             task_plan(&launch, Vec::new(), (1, 1), false, Hardening::default()).unwrap_err();
-        assert_eq!(error, "an argument contains a NUL byte; remove it");
+        assert_eq!(
+            error.to_string(),
+            "an argument contains a NUL byte; remove it"
+        );
     }
 }

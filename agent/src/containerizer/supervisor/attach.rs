@@ -15,6 +15,7 @@ use tokio::io::Interest;
 
 use super::super::protocol::messages::ENDING;
 use super::super::sys;
+use super::error::SessionOpenError;
 use super::exec::{SessionInput, Sessions};
 use super::handle::Order;
 use super::terminal::Terminal;
@@ -30,7 +31,10 @@ impl Sessions {
     ///
     /// # Errors
     /// A sentence.
-    pub(crate) async fn attach(&self, container: ContainerId) -> Result<SessionInput, String> {
+    pub(crate) async fn attach(
+        &self,
+        container: ContainerId,
+    ) -> Result<SessionInput, SessionOpenError> {
         let terminal = self
             .terminal(|socket| Order::Attach(container, socket))
             .await?;
@@ -42,27 +46,27 @@ impl Sessions {
     pub(super) async fn terminal(
         &self,
         order: impl FnOnce(OwnedFd) -> Order,
-    ) -> Result<OwnedFd, String> {
+    ) -> Result<OwnedFd, SessionOpenError> {
         let (ours, theirs) = UnixStream::pair().map_err(failed)?;
         ours.set_nonblocking(true).map_err(failed)?;
         let ours = tokio::net::UnixStream::from_std(ours).map_err(failed)?;
         self.orders
             .send(order(theirs.into()))
             .await
-            .map_err(|_| "the agent is stopping".to_owned())?;
+            .map_err(|_| SessionOpenError::AgentStopping)?;
         let answer = ours.async_io(Interest::READABLE, || receive(&ours));
         let answer = tokio::time::timeout(PATIENCE, answer)
             .await
-            .map_err(|_| format!("the launcher did not respond within {PATIENCE:?}"))?;
+            .map_err(|_| SessionOpenError::LauncherTimeout { timeout: PATIENCE })?;
         match answer.map_err(failed)? {
             Answer::Terminal(terminal) => Ok(terminal),
-            Answer::Refused(sentence) => Err(sentence),
+            Answer::Refused(message) => Err(SessionOpenError::Refused { message }),
         }
     }
 }
 
-fn failed(error: io::Error) -> String {
-    format!("cannot connect to its terminal: {error}")
+fn failed(error: io::Error) -> SessionOpenError {
+    SessionOpenError::Terminal { error }
 }
 
 enum Answer {

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use super::launch_error::LaunchError;
 use super::user::User;
 use crate::core::Launch;
 
@@ -45,16 +46,12 @@ fn keep_previous(sandbox: &Path, name: &str) {
 }
 
 /// Enforces `Lifecycle.non_root` for the user that the image resolved.
-pub(super) fn check_non_root(launch: &Launch, user: &User) -> Result<(), String> {
+pub(super) fn check_non_root(launch: &Launch, user: &User) -> Result<(), LaunchError> {
     let switched = user.switch.as_ref().map(|(uid, ..)| *uid);
     let uid = switched.or_else(|| user.seems.map(|(uid, _)| uid));
     let uid = uid.unwrap_or_else(|| nix::unistd::geteuid().as_raw());
     if uid == 0 && launch.attempt.as_ref().is_some_and(|own| own.non_root) {
-        return Err(
-            "the container must not run as root, but its user has uid 0; name another user in the \
-             task or the image"
-                .to_owned(),
-        );
+        return Err(LaunchError::RunsAsRoot);
     }
     Ok(())
 }

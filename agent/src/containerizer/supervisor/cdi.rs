@@ -1,6 +1,7 @@
 //! Reads GPUs from the host's Container Device Interface (CDI) specifications, which tools such as
 //! `nvidia-ctk cdi generate` write.
 
+use super::error::{CdiReadError, DeviceGrantError};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -79,15 +80,11 @@ pub(super) struct Gpus {
 ///
 /// # Errors
 /// A specification cannot be read, or there are GPUs of several vendors.
-pub(super) fn gpus(directories: &[PathBuf]) -> Result<Option<Gpus>, String> {
+pub(super) fn gpus(directories: &[PathBuf]) -> Result<Option<Gpus>, DeviceGrantError> {
     let mut by_kind = BTreeMap::new();
     for path in directories.iter().flat_map(|directory| files(directory)) {
-        let specification = read(&path).map_err(|why| {
-            format!(
-                "cannot read the CDI specification {}: {why}; generate it again, or remove it",
-                path.display()
-            )
-        })?;
+        let specification =
+            read(&path).map_err(|cause| DeviceGrantError::ReadCdi { path, cause })?;
         let entries = specification.devices.into_iter();
         let numbered: BTreeMap<u32, Edits> = entries
             .filter_map(|entry| Some((entry.name.parse().ok()?, entry.container_edits)))
@@ -102,11 +99,7 @@ pub(super) fn gpus(directories: &[PathBuf]) -> Result<Option<Gpus>, String> {
     }
     if by_kind.len() > 1 {
         let kinds: Vec<String> = by_kind.into_keys().collect();
-        return Err(format!(
-            "the host has CDI specifications for {}; set --cdi-spec-dirs to a directory with one \
-             of them",
-            kinds.join(" and ")
-        ));
+        return Err(DeviceGrantError::SeveralCdiKinds { kinds });
     }
     Ok(by_kind.into_values().next())
 }
@@ -119,14 +112,14 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn read(path: &Path) -> Result<Specification, String> {
-    let text = fs::read_to_string(path).map_err(|error| error.to_string())?;
+fn read(path: &Path) -> Result<Specification, CdiReadError> {
+    let text = fs::read_to_string(path)?;
     let text = text.trim_start_matches('\u{feff}');
     if path
         .extension()
         .is_some_and(|extension| extension == "json")
     {
-        return serde_json::from_str(text).map_err(|error| error.to_string());
+        return Ok(serde_json::from_str(text)?);
     }
-    serde_yaml_ng::from_str(text).map_err(|error| error.to_string())
+    Ok(serde_yaml_ng::from_str(text)?)
 }

@@ -9,10 +9,11 @@ use nix::sys::stat::makedev;
 
 use super::super::protocol::device::{Device, Hook};
 use super::cdi::{self, Edits, Gpus, Node};
+use super::error::DeviceGrantError;
 use crate::core::Launch;
 use crate::core::confinement::{Source, Volume, is_inside};
 use crate::core::gpus::{Assigned, CUDA_DEVICES, VARIABLES};
-use crate::isolation::{Isolator, IsolatorSettings};
+use crate::isolation::IsolatorSettings;
 
 /// The devices that every user of an NVIDIA GPU needs.
 const NVIDIA_COMMON: [&str; 4] = [
@@ -23,7 +24,7 @@ const NVIDIA_COMMON: [&str; 4] = [
 ];
 
 /// The hooks that run before the container's program, with the host's files.
-const HOOK_NAMES: [&str; 3] = ["prestart", "createRuntime", "createContainer"];
+pub(super) const HOOK_NAMES: [&str; 3] = ["prestart", "createRuntime", "createContainer"];
 const HOOK_SECONDS: u64 = 60;
 
 /// What the launcher has to do for a container's devices.
@@ -42,16 +43,14 @@ pub(super) fn grant(
     launch: &mut Launch,
     settings: &IsolatorSettings,
     isolated: bool,
-) -> Result<Granted, String> {
+) -> Result<Granted, DeviceGrantError> {
     let mut granted = Granted::default();
     if launch.nested.is_some() {
         return Ok(granted);
     }
     for (host, path) in launch.image.iter().flat_map(|image| &image.devices) {
         if !isolated && host != path {
-            return Err(
-                Isolator::LinuxDevices.lacks("a device at a different path in the container")
-            );
+            return Err(DeviceGrantError::NeedsDevicesIsolator);
         }
         let host = allowed(host, &settings.allowed_devices)?;
         granted.devices.push(device(&host, path)?);
@@ -84,12 +83,9 @@ pub(super) fn grant(
     };
     granted.apply(&gpus.common, launch)?;
     for number in &numbers {
-        let edits = gpus.each.get(*number).ok_or_else(|| {
-            format!(
-                "the task was assigned GPU {number}, but the host has only {}; correct `gpus` in \
-                 the agent's --resources, or generate the CDI specification again",
-                gpus.each.len()
-            )
+        let edits = gpus.each.get(*number).ok_or(DeviceGrantError::NoSuchGpu {
+            number: *number,
+            count: gpus.each.len(),
         })?;
         granted.apply(edits, launch)?;
     }
@@ -102,23 +98,19 @@ pub(super) fn grant(
 }
 
 /// The names of the assigned GPUs among those of the agent's batch job.
-fn of_job(assigned: &Assigned, job: &[String]) -> Result<String, String> {
+fn of_job(assigned: &Assigned, job: &[String]) -> Result<String, DeviceGrantError> {
     let Assigned::Numbers(numbers) = assigned else {
         return Ok(job.join(","));
     };
     let names: Option<Vec<&str>> = numbers.iter().map(|n| Some(&**job.get(*n)?)).collect();
-    names.map(|names| names.join(",")).ok_or_else(|| {
-        format!(
-            "the agent offers more GPUs than the {} of its batch job; use `gpus:auto` in its \
-             --resources",
-            job.len()
-        )
-    })
+    names
+        .map(|names| names.join(","))
+        .ok_or(DeviceGrantError::MoreGpusThanJob { count: job.len() })
 }
 
 impl Granted {
     /// A task without an image has the host's driver already, and gets only the device files.
-    fn apply(&mut self, edits: &Edits, launch: &mut Launch) -> Result<(), String> {
+    fn apply(&mut self, edits: &Edits, launch: &mut Launch) -> Result<(), DeviceGrantError> {
         for node in &edits.device_nodes {
             self.devices.push(device_of(node)?);
         }
@@ -137,11 +129,9 @@ impl Granted {
         launch.confinement.volumes.extend(mounts);
         for hook in &edits.hooks {
             if !HOOK_NAMES.contains(&hook.hook_name.as_str()) {
-                return Err(format!(
-                    "the GPU's CDI specification has a {} hook; only {} are supported",
-                    hook.hook_name,
-                    HOOK_NAMES.join(", ")
-                ));
+                return Err(DeviceGrantError::UnsupportedCdiHook {
+                    name: hook.hook_name.clone(),
+                });
             }
             self.hooks.push(Hook {
                 path: hook.path.clone(),
@@ -160,32 +150,28 @@ fn set(launch: &mut Launch, name: &str, value: &str) {
 }
 
 /// The real path of a requested device file, if the operator allows it.
-fn allowed(host: &str, allowed: &[PathBuf]) -> Result<PathBuf, String> {
+fn allowed(host: &str, allowed: &[PathBuf]) -> Result<PathBuf, DeviceGrantError> {
     let real = fs::canonicalize(host).ok();
     let mut roots = allowed
         .iter()
         .filter_map(|root| fs::canonicalize(root).ok());
     real.filter(|real| roots.any(|root| real.starts_with(root)))
-        .ok_or_else(|| {
-            format!(
-                "the device {host} is missing on this agent or not allowed for tasks; the \
-                 operator can allow it with --allowed-devices"
-            )
+        .ok_or_else(|| DeviceGrantError::NotAllowed {
+            path: host.to_owned(),
         })
 }
 
 /// The host's device file `host`, at `path` in the container.
-fn device(host: &Path, path: &str) -> Result<Device, String> {
-    let failed = |why: &dyn std::fmt::Display| {
-        format!(
-            "cannot use the device {}: {why}; name a device file whose driver is loaded",
-            host.display()
-        )
-    };
-    let found = fs::metadata(host).map_err(|error| failed(&error))?;
+fn device(host: &Path, path: &str) -> Result<Device, DeviceGrantError> {
+    let found = fs::metadata(host).map_err(|error| DeviceGrantError::Inaccessible {
+        path: host.to_owned(),
+        error,
+    })?;
     let kind = found.file_type();
     if !kind.is_char_device() && !kind.is_block_device() {
-        return Err(failed(&"it is not a device file"));
+        return Err(DeviceGrantError::NotADevice {
+            path: host.to_owned(),
+        });
     }
     Ok(Device {
         path: path.to_owned(),
@@ -194,12 +180,11 @@ fn device(host: &Path, path: &str) -> Result<Device, String> {
     })
 }
 
-fn device_of(node: &Node) -> Result<Device, String> {
+fn device_of(node: &Node) -> Result<Device, DeviceGrantError> {
     if !node.path.strip_prefix("/dev/").is_some_and(is_inside) {
-        return Err(format!(
-            "the GPU's CDI specification has the device {:?}; only paths below /dev are supported",
-            node.path
-        ));
+        return Err(DeviceGrantError::CdiDeviceOutsideDev {
+            path: node.path.clone(),
+        });
     }
     if node.major == 0 {
         let host = node.host_path.as_ref().unwrap_or(&node.path);

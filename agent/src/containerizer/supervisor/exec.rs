@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 pub(crate) use super::super::sys::WindowSize;
+use super::error::SessionOpenError;
 use super::handle::Order;
 use super::terminal::Terminal;
 use super::user::User;
@@ -133,16 +134,16 @@ impl Sessions {
     ///
     /// # Errors
     /// A sentence when the streams cannot be made or the user is unknown; all else is an event.
-    pub(crate) async fn enter(&self, launch: Launch, stdio: Stdio) -> Result<Session, String> {
+    pub(crate) async fn enter(
+        &self,
+        launch: Launch,
+        stdio: Stdio,
+    ) -> Result<Session, SessionOpenError> {
         // A container with an image has its users on record.
         let name = launch.user.clone().filter(|_| launch.image.is_none());
         let switch_user = self.switch_user;
-        let user = spawn_blocking(move || User::find(name.as_deref(), switch_user))
-            .await
-            .map_err(|error| error.to_string())??;
-        let failed = |error: io::Error| {
-            format!("cannot create pipes or a terminal for the session: {error}")
-        };
+        let user = spawn_blocking(move || User::find(name.as_deref(), switch_user)).await??;
+        let failed = |error| SessionOpenError::Streams { error };
         let terminal = match stdio {
             // If the container cannot supply one, a host terminal works too, without a name there.
             Stdio::Terminal(_) => {
@@ -170,10 +171,10 @@ impl Sessions {
         Ok(Session { input, output })
     }
 
-    async fn order(&self, entering: Entering) -> Result<(), String> {
+    async fn order(&self, entering: Entering) -> Result<(), SessionOpenError> {
         let order = Order::Enter(Box::new(entering));
         let sent = self.orders.send(order).await;
-        sent.map_err(|_| "the agent is stopping".to_owned())
+        sent.map_err(|_| SessionOpenError::AgentStopping)
     }
 }
 

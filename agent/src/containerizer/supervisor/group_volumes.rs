@@ -23,7 +23,6 @@ mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,6 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use allotment_proto::allot::FilesReplaced;
 use tokio::task::spawn_blocking;
 
+use super::error::VolumeFilesReplaceError;
 use crate::core::ContainerId;
 use crate::core::shared::Replacement;
 pub(super) use open::Opened;
@@ -99,8 +99,8 @@ impl GroupVolumes {
         let (volume, id) = (new.volume.clone(), new.id);
         let work = spawn_blocking(move || group.replace(number, new));
         async move {
-            let done = work.await.unwrap_or_else(|died| Err(died.to_string()));
-            let error = done.err();
+            let done = work.await.unwrap_or_else(|died| Err(died.into()));
+            let error = done.err().map(|error| error.to_string());
             FilesReplaced { volume, id, error }
         }
     }
@@ -130,13 +130,15 @@ impl GroupVolumes {
 
 impl Group {
     /// Blocks.
-    fn replace(&self, number: u64, new: Replacement) -> Result<(), String> {
+    fn replace(&self, number: u64, new: Replacement) -> Result<(), VolumeFilesReplaceError> {
         let mut replaced = lock(&self.replaced);
-        let latest = replaced.as_mut().ok_or("the executor has ended")?;
+        let latest = replaced
+            .as_mut()
+            .ok_or(VolumeFilesReplaceError::ExecutorEnded)?;
         if latest.get(&new.volume).is_some_and(|later| *later > number) {
             return Ok(());
         }
-        let failed = |error: io::Error| format!("cannot write the files: {error}");
+        let failed = |error| VolumeFilesReplaceError::Write { error };
         let all = self.storage.files().map_err(failed)?;
         projection::size_of_others(&all, &new.volume)?.plus(new.files.size())?;
         projection::write(&all.join(&new.volume), &new.files, new.group_reads).map_err(failed)?;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use super::super::protocol::id_map::RANGE_LEN;
+use super::error::ImageProvisionError;
 
 const FIRST: u32 = 1 << 31;
 /// The last 65,536 ids include `nobody` of some systems and the invalid id.
@@ -37,13 +38,13 @@ impl IdRanges {
     ///
     /// # Errors
     /// A sentence.
-    pub(super) fn base_of(&self, uid: u32) -> Result<u32, String> {
-        self.assign(uid).map_err(|error| {
-            format!(
-                "cannot assign an id range to uid {uid} in {}: {error}; check that file and its disk",
-                self.file.display()
-            )
-        })
+    pub(super) fn base_of(&self, uid: u32) -> Result<u32, ImageProvisionError> {
+        self.assign(uid)
+            .map_err(|error| ImageProvisionError::IdRange {
+                uid,
+                file: self.file.clone(),
+                error,
+            })
     }
 
     fn assign(&self, uid: u32) -> io::Result<u32> {

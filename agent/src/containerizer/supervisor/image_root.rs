@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use allotment_images::apptainer;
-use allotment_images::process::{Asked, Identity, Process, group_id, identity};
+use allotment_images::process::{Asked, Identity, ImageProcessError, Process, group_id, identity};
 use allotment_images::run_options::mount_point;
 use allotment_images::store::{Pin, Root, Store};
 use nix::unistd::{Gid, Uid, chown};
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::protocol::id_map::{IdMap, Mapping, RANGE_LEN};
 use super::super::protocol::messages;
+use super::error::ImageProvisionError;
 use super::etc_files::Files;
 use super::id_ranges::IdRanges;
 use super::path_image::{self, Contents, Inspected};
@@ -109,14 +110,11 @@ pub(super) fn make(
     host_user: &User,
     (folder, sandbox): (&Path, &Path),
     files: &Files,
-) -> Result<Provisioned, String> {
+) -> Result<Provisioned, ImageProvisionError> {
     let (root, pin, image) = match contents {
         Contents::Stored(image) => {
-            let gone = || {
-                format!(
-                    "{} was deleted during the launch; start the task again",
-                    asked.name
-                )
+            let gone = || ImageProvisionError::Deleted {
+                image: asked.name.to_string(),
             };
             let (root, pin) = store.pin(&image.id).ok_or_else(gone)?;
             (root, Some(pin), Some(image))
@@ -148,8 +146,12 @@ pub(super) fn make(
         },
         None => {
             let user = asked.user.as_deref().unwrap_or(&process.user);
-            identity_in(&root, (user, &process.user), &asked.groups)
-                .map_err(|why| format!("{}: {why}", asked.name))?
+            identity_in(&root, (user, &process.user), &asked.groups).map_err(|cause| {
+                ImageProvisionError::Identity {
+                    image: asked.name.to_string(),
+                    cause,
+                }
+            })?
         }
     };
     if let Some(entrypoint) = &asked.entrypoint {
@@ -239,12 +241,16 @@ fn host_users_ids(asked: &Image, (uid, gid): (u32, u32)) -> (u32, u32) {
     (large(uid).unwrap_or(0), gid.unwrap_or(0))
 }
 
-fn not_made(error: io::Error) -> String {
-    format!("cannot create the container's directories: {error}")
+fn not_made(error: io::Error) -> ImageProvisionError {
+    ImageProvisionError::CreateDirectories { error }
 }
 
 /// Reads an image that was named by its path, and has at most one layer. Blocks.
-fn inspect(contents: &Contents, root: &Root, user: &User) -> Result<Inspected, String> {
+fn inspect(
+    contents: &Contents,
+    root: &Root,
+    user: &User,
+) -> Result<Inspected, ImageProvisionError> {
     match contents {
         Contents::Directory(directory) => path_image::inspect(directory, user),
         Contents::Stored(_) => {
@@ -261,7 +267,7 @@ fn identity_in(
     root: &Root,
     (user, default): (&str, &str),
     groups: &[String],
-) -> Result<Identity, String> {
+) -> Result<Identity, ImageProcessError> {
     let known = root.text("etc/group");
     let default = default.split(':').next().filter(|_| user.starts_with(':'));
     let user = format!("{}{user}", default.unwrap_or_default());
@@ -330,7 +336,7 @@ impl Provisioned {
     ///
     /// # Errors
     /// It knows no such user.
-    pub(super) fn user(&self, asked: Option<&Image>) -> Result<User, String> {
+    pub(super) fn user(&self, asked: Option<&Image>) -> Result<User, ImageProcessError> {
         let asked = asked.filter(|image| matches!(image.name, ImageName::Registry(_)));
         let Some((user, asked)) = asked.and_then(|image| Some((image.user.as_ref()?, image)))
         else {
@@ -370,7 +376,7 @@ impl Provisioned {
         &self,
         image: &Image,
         arguments: &[String],
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<String>, ImageProcessError> {
         // Only containers of type MESOS start in their sandbox, and only they follow Mesos' rules.
         let asked = if image.in_sandbox {
             Asked::Arguments(arguments)

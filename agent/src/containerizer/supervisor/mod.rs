@@ -27,6 +27,7 @@ mod cdi;
 mod containers;
 mod devices;
 mod disk;
+mod error;
 mod etc_files;
 pub(crate) mod exec;
 mod group_volumes;
@@ -215,9 +216,7 @@ impl Supervisor {
             match order {
                 None => return,
                 Some(Order::Start(launch)) => {
-                    let message =
-                        "the agent cannot start processes at the moment; see its log".to_owned();
-                    let outcome = launch_error::LaunchError::from(message).into();
+                    let outcome = launch_error::LaunchError::NoLauncher.into();
                     self.say_ended(launch.container, outcome, PathBuf::new());
                 }
                 Some(Order::Enter(entering)) => say_of(&entering.events, SessionEvent::Lost),

@@ -14,6 +14,7 @@ use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{Gid, Uid, fchownat};
 
+use super::error::SandboxCreateError;
 use super::sandbox::CONTAINERS;
 use super::user::User;
 use crate::core::{Launch, Nesting};
@@ -35,7 +36,7 @@ pub(in super::super) fn make(
     work_dir: &Path,
     launch: &Launch,
     user: &User,
-) -> Result<(PathBuf, OwnedFd), String> {
+) -> Result<(PathBuf, OwnedFd), SandboxCreateError> {
     let root = work_dir.join(launch.sandbox.folder(&launch.agent));
     let path = launch.nested.as_ref().map(|nesting| nesting.path.clone());
     let nested = NestedSandbox {
@@ -43,12 +44,8 @@ pub(in super::super) fn make(
         path: path.unwrap_or_default(),
     };
     let made = nested.make(user).map_err(|errno| {
-        let sandbox = nested.sandbox();
-        format!(
-            "cannot create the sandbox {}: {}",
-            sandbox.display(),
-            errno.desc()
-        )
+        let path = nested.sandbox();
+        SandboxCreateError::Nested { path, errno }
     });
     Ok((nested.sandbox(), made?))
 }

@@ -74,11 +74,13 @@ impl Supervisor {
                     .end(left.session, SessionEvent::Left(left.status));
             }
             news::Kind::Failed(failed) => {
-                let error = if failed.of_image {
-                    LaunchError::image(failed.message)
+                let step = if failed.of_image {
+                    allot::LaunchStep::Image
                 } else {
-                    failed.message.into()
+                    allot::LaunchStep::Other
                 };
+                let message = failed.message;
+                let error = LaunchError::Launcher { step, message };
                 self.end(&mut live, failed.id, error.into(), ended);
             }
             news::Kind::Ended(news) => self.end(&mut live, news.id, outcome(&news), ended),

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use allotment_images::run_options::signal_number;
 use allotment_proto::output_files;
@@ -12,8 +13,9 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::super::protocol::messages;
-use super::super::protocol::messages::{ENDING, order};
+use super::super::protocol::messages::order;
 use super::containers::Asked;
+use super::error::HostUserError;
 use super::etc_files::can_cover_resolv_conf;
 use super::exec::{Entering, SessionEvent};
 use super::handle::{Order, Prepared, Resize};
@@ -37,7 +39,7 @@ const BATCH_LEN: usize = 64;
 enum Prepare {
     Ready(Box<Prepared>),
     Fetch(Box<Prepared>),
-    Failed(ContainerId, String),
+    Failed(ContainerId, LaunchError),
     Other(Order),
 }
 
@@ -66,7 +68,7 @@ impl Supervisor {
                 match order {
                     Prepare::Ready(prepared) => self.launch(*prepared, None, &mut out),
                     Prepare::Fetch(prepared) => self.fetch(prepared),
-                    Prepare::Failed(container, message) => self.fail(&container, message),
+                    Prepare::Failed(container, error) => self.fail(&container, error),
                     Prepare::Other(Order::Terminate(id)) => {
                         if let Some((number, container)) = self.lock().get(&id)
                             && container.launched
@@ -78,8 +80,8 @@ impl Supervisor {
                     Prepare::Other(Order::Fetched(prepared, Ok(provided))) => {
                         self.launch(*prepared, provided.map(|p| *p), &mut out);
                     }
-                    Prepare::Other(Order::Fetched(prepared, Err(message))) => {
-                        self.fail(&prepared.launch.container, message);
+                    Prepare::Other(Order::Fetched(prepared, Err(error))) => {
+                        self.fail(&prepared.launch.container, error);
                     }
                     Prepare::Other(Order::Enter(entering)) => self.enter(*entering, &mut out),
                     Prepare::Other(Order::CloseSession(session)) => {
@@ -170,16 +172,16 @@ impl Supervisor {
                         launch.image.is_some(),
                         launch.nested.is_some(),
                     );
-                    let find = || host_user(&launch, switch_user, &work_dir);
+                    let find = || host_user(&launch, switch_user, &work_dir).map_err(Arc::new);
                     let user = users.entry(key).or_insert_with(find).clone();
-                    let made = user.and_then(|user| {
+                    let made = user.map_err(LaunchError::User).and_then(|user| {
                         check_host_pid(&launch, isolators.allow_host_pid)?;
                         let granted = devices::grant(&mut launch, &isolators, hides_devices)?;
                         named_volumes::resolve(&mut launch, &work_dir, &user);
                         if can_mount && user.switch.is_some() && !launch.volumes.is_empty() {
                             // A link would need a way through the directory of all volumes.
                             let mounted = launch.mount_volumes(&work_dir.to_string_lossy());
-                            mounted.map_err(|what| format!("the task asks for {what}"))?;
+                            mounted.map_err(|cause| LaunchError::PersistentVolumes { cause })?;
                         }
                         let (sandbox, folder) = if launch.nested.is_some() {
                             let (sandbox, folder) = nested::make(&work_dir, &launch, &user)?;
@@ -207,7 +209,7 @@ impl Supervisor {
                                 Prepare::Fetch(prepared)
                             }
                         }
-                        Err(message) => Prepare::Failed(launch.container, message),
+                        Err(error) => Prepare::Failed(launch.container, error),
                     }
                 }
                 other => Prepare::Other(other),
@@ -234,7 +236,7 @@ impl Supervisor {
         let beside = match parent {
             Some(None) => {
                 drop(live);
-                return self.fail(&launch.container, ENDING.to_owned());
+                return self.fail(&launch.container, LaunchError::ParentExiting);
             }
             Some(Some((number, _))) => Some(number),
             None => None,
@@ -258,9 +260,9 @@ impl Supervisor {
         };
         let mut order = match order {
             Ok(order) => order,
-            Err(message) => {
+            Err(error) => {
                 drop(live);
-                return self.fail(&launch.container, message);
+                return self.fail(&launch.container, error);
             }
         };
         let Some((_, container)) = live.get(&launch.container) else {
@@ -334,7 +336,7 @@ impl Supervisor {
         launch: &Launch,
         (user, sandbox): (&User, &Path),
         provided: Option<&Provided>,
-    ) -> Result<messages::Launch, String> {
+    ) -> Result<messages::Launch, LaunchError> {
         let image = provided.and_then(|provided| provided.image.as_ref());
         let variable = |(name, value)| format!("{name}={value}");
         let are_hidden = launch.hides_output_files();
@@ -419,7 +421,7 @@ impl Supervisor {
         launch: &Launch,
         (user, sandbox): (&User, &Path),
         provided: Option<&Provided>,
-    ) -> Result<messages::Launch, String> {
+    ) -> Result<messages::Launch, LaunchError> {
         let Some(image) = provided.and_then(|provided| provided.image.as_ref()) else {
             return self.to_wire(id, launch, (user, sandbox), None);
         };
@@ -469,7 +471,7 @@ impl Supervisor {
                 return;
             }
         }
-        self.fail(id, "stopped before it was started".to_owned());
+        self.fail(id, LaunchError::Stopped);
     }
 
     /// Hands one more program for a running container to the launcher.
@@ -497,7 +499,7 @@ impl Supervisor {
         drop(live);
         let order = match order {
             Ok(order) => order,
-            Err(why) => return say_of(&events, SessionEvent::Refused(why)),
+            Err(error) => return say_of(&events, SessionEvent::Refused(error.to_string())),
         };
         let session = self.open_sessions().add(events.clone());
         let enter = messages::Enter {
@@ -521,7 +523,7 @@ impl Supervisor {
 }
 
 /// Looks up the host user of a container. Blocks.
-fn host_user(launch: &Launch, switch_user: bool, work_dir: &Path) -> Result<User, String> {
+fn host_user(launch: &Launch, switch_user: bool, work_dir: &Path) -> Result<User, HostUserError> {
     let name = launch.user.as_deref();
     if launch.image.is_none() {
         let user = User::find(name, switch_user)?;
@@ -535,13 +537,9 @@ fn host_user(launch: &Launch, switch_user: bool, work_dir: &Path) -> Result<User
     }
 }
 
-fn check_host_pid(launch: &Launch, is_allowed: bool) -> Result<(), String> {
+fn check_host_pid(launch: &Launch, is_allowed: bool) -> Result<(), LaunchError> {
     if launch.confinement.host_pid && !is_allowed && launch.nested.is_none() {
-        return Err(
-            "the task asks for pid=host, which this agent does not allow; the operator can allow \
-             it with --allow-host-pid"
-                .to_owned(),
-        );
+        return Err(LaunchError::HostPidNotAllowed);
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use nix::unistd::{getegid, geteuid};
 use tokio::task::spawn_blocking;
 
 use super::super::sys;
+use super::error::{ImageProvisionError, PathImageError};
 use super::user::User;
 use crate::core::image::SANDBOX;
 use crate::fetcher::Switch;
@@ -39,34 +40,37 @@ pub(super) async fn open(
     importer: &Importer,
     (path, sandbox): (&str, &Path),
     user: Option<Switch>,
-) -> Result<Contents, String> {
-    let failed = |why: String| format!("cannot use the image {path}: {why}");
+) -> Result<Contents, ImageProvisionError> {
+    let failed = |cause| ImageProvisionError::Path {
+        path: path.to_owned(),
+        cause: Box::new(cause),
+    };
     let uid = user.as_ref().map_or(0, |(uid, ..)| *uid);
     let (name, sandbox) = (path.to_owned(), sandbox.to_owned());
     let opened = spawn_blocking(move || {
-        let sandbox = File::open(sandbox).map_err(|error| error.to_string())?;
-        let file = sys::open_image(sandbox, &name, user.as_ref()).map_err(explain)?;
-        let kind = file
-            .metadata()
-            .map_err(|error| error.to_string())?
-            .file_type();
+        let sandbox = File::open(sandbox)?;
+        let file = sys::open_image(sandbox, &name, user.as_ref())
+            .map_err(|errno| PathImageError::Open { errno })?;
+        let kind = file.metadata()?.file_type();
         Ok((file, kind))
     });
-    let opened = opened.await.unwrap_or_else(|error| Err(error.to_string()));
+    let opened = opened
+        .await
+        .unwrap_or_else(|error| Err(PathImageError::Join(error)));
     let (file, kind) = opened.map_err(failed)?;
     if kind.is_file() {
         let imported = importer.import(file, uid, apptainer::name(path)).await;
-        imported.map(Contents::Stored).map_err(failed)
+        imported
+            .map(Contents::Stored)
+            .map_err(|error| failed(error.into()))
     } else if kind.is_dir() && path.starts_with('/') {
         Ok(Contents::Directory(file))
     } else {
-        Err(failed(
-            "name a SIF file, or a directory by its absolute path".to_owned(),
-        ))
+        Err(failed(PathImageError::UnsupportedFileType))
     }
 }
 
-fn explain(errno: Errno) -> String {
+pub(super) fn explain(errno: Errno) -> String {
     let fix = match errno {
         Errno::ENOENT => "mount or copy it on this agent, or transfer it as a SIF file",
         Errno::EACCES => "give the task's host user permission to read it",
@@ -90,7 +94,7 @@ pub(super) struct Inspected {
 ///
 /// # Errors
 /// The agent cannot act as that user.
-pub(super) fn inspect(root: &File, user: &User) -> Result<Inspected, String> {
+pub(super) fn inspect(root: &File, user: &User) -> Result<Inspected, ImageProvisionError> {
     let open = |path: &str, flags| {
         let how = OpenHow::new()
             .flags(flags | OFlag::O_CLOEXEC)
@@ -117,7 +121,7 @@ pub(super) fn inspect(root: &File, user: &User) -> Result<Inspected, String> {
             text("/etc/group"),
         )
     })
-    .map_err(|errno| format!("cannot act as the task's user: {}", errno.desc()))?;
+    .map_err(|errno| ImageProvisionError::ActAsUser { errno })?;
     let own = (geteuid().as_raw(), getegid().as_raw());
     let (uid, gid) = user
         .switch

@@ -27,10 +27,14 @@ use allotment_images::login::DockerConfig;
 use allotment_images::remove::remove_all;
 use allotment_images::store::Store;
 use allotment_images::{Images, Name, Unpacker, layer};
-use allotment_network::{ClusterSettings, Network as Kind, Networks, Request};
+use allotment_network::{
+    ClusterSettings, ContainerNetworkError, Network as Kind, Networks, Request,
+};
+use futures_util::TryFutureExt;
 use tokio::sync::{OnceCell, mpsc};
 use tokio::task::{JoinSet, spawn_blocking};
 
+use super::error::{ImageProvisionError, NetworkProvisionError};
 use super::etc_files::{self, Files};
 use super::group_volumes::{Group, GroupVolumes, Opened};
 use super::id_ranges::IdRanges;
@@ -61,7 +65,7 @@ struct Inner {
     images_max: u64,
     networks: allotment_network::Settings,
     /// Opened at the start for the cluster network, or else for the first container that needs it.
-    opened: OnceCell<Result<Networks, String>>,
+    opened: OnceCell<Result<Networks, Arc<ContainerNetworkError>>>,
     roots: PathBuf,
     root_removals: Outcomes,
     id_ranges: IdRanges,
@@ -176,10 +180,10 @@ impl Provisioner {
         })
     }
 
-    async fn networks(&self) -> Result<&Networks, String> {
-        let open = || Networks::open(self.0.networks.clone(), &self.0.live);
+    async fn networks(&self) -> Result<&Networks, NetworkProvisionError> {
+        let open = || Networks::open(self.0.networks.clone(), &self.0.live).map_err(Arc::new);
         let opened = self.0.opened.get_or_init(open).await;
-        opened.as_ref().map_err(String::clone)
+        opened.as_ref().map_err(|error| Arc::clone(error).into())
     }
 
     pub(crate) fn opened_networks(&self) -> Option<&Networks> {
@@ -234,7 +238,7 @@ impl Provisioner {
         let image = match &launch.image {
             Some(image) => {
                 let contents = self.contents((&launch.container, image), (user, sandbox), news);
-                Some((contents.await.map_err(LaunchError::image)?, image))
+                Some((contents.await?, image))
             }
             None => None,
         };
@@ -257,12 +261,7 @@ impl Provisioner {
         let owner = shared.as_ref().map_or(container, |(name, _)| name);
         let apart = match is_rootless() {
             true if shared.as_ref().is_some_and(|(_, n_members)| *n_members > 1) => {
-                return Err(
-                    "tasks can share a private network only on an agent that runs as root; use \
-                     the host's network, or choose another agent"
-                        .to_owned()
-                        .into(),
-                );
+                return Err(NetworkProvisionError::SharingNeedsRoot.into());
             }
             true => Apart::of(network)?,
             false => None,
@@ -280,7 +279,10 @@ impl Provisioner {
                 let (networks, folder) = (self.networks().await?, self.0.roots.join(container));
                 Some(match shared {
                     Some(_) => self.0.shared.attach(networks, request, &folder).await?,
-                    None => networks.attach(request).await?,
+                    None => networks
+                        .attach(request)
+                        .await
+                        .map_err(NetworkProvisionError::Attach)?,
                 })
             }
             _ => None,
@@ -320,14 +322,13 @@ impl Provisioner {
                         &files,
                     )
                 });
-                let made = made.await.map_err(|error| error.to_string())?;
-                Some(made.map_err(LaunchError::image)?)
+                Some(made.await??)
             }
             None => None,
         };
         if let Some(apart) = &apart {
             let written = apart.write(&self.0.roots.join(container));
-            written.map_err(|error| format!("cannot record the container's ports: {error}"))?;
+            written.map_err(|error| NetworkProvisionError::RecordPorts { error })?;
         }
         launch.confinement.volumes.extend(resolv_conf);
         if let Some(image) = &image {
@@ -359,7 +360,7 @@ impl Provisioner {
         (container, image): (&ContainerId, &Image),
         (user, sandbox): (&User, &Path),
         news: &mpsc::Sender<Input>,
-    ) -> Result<Contents, String> {
+    ) -> Result<Contents, ImageProvisionError> {
         let contents = match &image.name {
             ImageName::Registry(name) => {
                 Contents::Stored(self.pull((container, image, name), news).await?)
@@ -378,13 +379,13 @@ impl Provisioner {
         &self,
         (container, image, name): (&ContainerId, &Image, &Name),
         news: &mpsc::Sender<Input>,
-    ) -> Result<allotment_images::Pulled, String> {
+    ) -> Result<allotment_images::Pulled, ImageProvisionError> {
         let images = match &image.login {
             None => self.0.images.clone(),
             Some(login) => {
                 let text = String::from_utf8_lossy(login);
                 let config = DockerConfig::parse(&text)
-                    .map_err(|why| format!("cannot read the task's registry credentials: {why}"))?;
+                    .map_err(|error| ImageProvisionError::TaskLogin { error })?;
                 self.0.images.with_login(config)
             }
         };
@@ -395,7 +396,7 @@ impl Provisioner {
             )
         };
         let pulled = reporting(images.pull(name, image.anew), (container, news), progress).await;
-        pulled.map_err(|error| error.to_string())
+        pulled.map_err(|error| ImageProvisionError::Pull(Box::new(error)))
     }
 
     /// Deletes images that nobody uses where there are too many.
@@ -533,7 +534,7 @@ async fn reporting<T>(
 }
 
 /// Capabilities in a user namespace do not apply to the host's network.
-fn check_host_ports(launch: &Launch) -> Result<(), String> {
+fn check_host_ports(launch: &Launch) -> Result<(), NetworkProvisionError> {
     let lowest = launch.resources.ports().numbers().next();
     let Some(lowest) = lowest.filter(|port| *port < 1024 && launch.network.own.is_none()) else {
         return Ok(());
@@ -543,10 +544,7 @@ fn check_host_ports(launch: &Launch) -> Result<(), String> {
     if lowest >= start.unwrap_or(1024) {
         return Ok(());
     }
-    Err(format!(
-        "only the host user root can bind port {lowest} on the host's network; publish the port \
-         from a bridge network, or lower the sysctl net.ipv4.ip_unprivileged_port_start"
-    ))
+    Err(NetworkProvisionError::PrivilegedPort { port: lowest })
 }
 
 fn remove(folder: &Path, removals: &Outcomes) {

@@ -10,6 +10,7 @@ use nix::unistd::geteuid;
 use serde::{Deserialize, Serialize};
 
 use super::super::protocol::messages;
+use super::error::NetworkProvisionError;
 use super::user::User;
 use crate::core::network::Network;
 
@@ -43,14 +44,13 @@ impl Apart {
     ///
     /// # Errors
     /// A sentence.
-    pub(super) fn of(network: &Network) -> Result<Option<Self>, String> {
+    pub(super) fn of(network: &Network) -> Result<Option<Self>, NetworkProvisionError> {
         static SAID: Once = Once::new();
         match &network.own {
             None => Ok(None),
-            Some(Kind::Named(name)) => Err(format!(
-                "the network {name:?} requires an agent that runs as root, and this one does \
-                 not; use the bridge or host network, or choose another agent"
-            )),
+            Some(Kind::Named(name)) => {
+                Err(NetworkProvisionError::NamedNeedsRoot { name: name.clone() })
+            }
             Some(Kind::None) => Ok(Some(Self::default())),
             Some(Kind::Bridge) => {
                 let way_out = installed(WAY_OUT).filter(|_| may_make_links());

@@ -13,6 +13,7 @@ use allotment_proto::output_files::{self, HIDDEN, PLAIN};
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{Gid, Uid, chown};
 
+use super::error::SandboxCreateError;
 use super::permissions;
 use super::user::User;
 use crate::core::{Launch, Owner};
@@ -29,7 +30,7 @@ pub(crate) fn make_sandbox(
     work_dir: &Path,
     launch: &Launch,
     user: &User,
-) -> Result<PathBuf, String> {
+) -> Result<PathBuf, SandboxCreateError> {
     let task = work_dir.join(launch.sandbox.runs_below(&launch.agent));
     let sandbox = work_dir.join(launch.sandbox.folder(&launch.agent));
     let make = || -> io::Result<()> {
@@ -83,21 +84,10 @@ pub(crate) fn make_sandbox(
     };
     match made {
         Ok(()) => Ok(sandbox),
-        Err(error) => {
-            let advice = match error.kind() {
-                ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                    "; free space on the agent's disk or choose another work directory"
-                }
-                ErrorKind::InvalidFilename => {
-                    "; shorten the task's id or the work directory's path"
-                }
-                _ => "",
-            };
-            Err(format!(
-                "cannot create the sandbox {}: {error}{advice}",
-                sandbox.display()
-            ))
-        }
+        Err(error) => Err(SandboxCreateError::TopLevel {
+            path: sandbox,
+            error,
+        }),
     }
 }
 

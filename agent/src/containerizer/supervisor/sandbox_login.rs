@@ -8,6 +8,7 @@ use std::path::Path;
 use allotment_images::login::DockerConfig;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
+use super::error::{FetchedLoginError, ImageProvisionError};
 use crate::core::image::{Image, ImageName, LOGIN_LEN_MAX};
 
 /// Where Docker looks in its home directory, which under Mesos is the sandbox.
@@ -17,7 +18,7 @@ const FILES: [&str; 2] = [".docker/config.json", ".dockercfg"];
 ///
 /// # Errors
 /// The file is there but cannot be used.
-pub(super) fn adopt(image: &mut Image, sandbox: &Path) -> Result<(), String> {
+pub(super) fn adopt(image: &mut Image, sandbox: &Path) -> Result<(), ImageProvisionError> {
     let (ImageName::Registry(pulled), None, Ok(sandbox)) =
         (&image.name, &image.login, File::open(sandbox))
     else {
@@ -28,12 +29,8 @@ pub(super) fn adopt(image: &mut Image, sandbox: &Path) -> Result<(), String> {
         let Ok(file) = openat2(&sandbox, name, flags, Mode::empty(), ResolveFlags::BENEATH) else {
             continue;
         };
-        let (text, config) = read(file.into()).map_err(|why| {
-            format!(
-                "cannot read the fetched registry credentials {name}: {why}; create the file with \
-                 `docker login`"
-            )
-        })?;
+        let (text, config) = read(file.into())
+            .map_err(|cause| ImageProvisionError::FetchedLogin { file: name, cause })?;
         if config.has_login_for(pulled.registry()) {
             image.login = Some(text.into_bytes());
             break;
@@ -42,13 +39,13 @@ pub(super) fn adopt(image: &mut Image, sandbox: &Path) -> Result<(), String> {
     Ok(())
 }
 
-fn read(file: File) -> Result<(String, DockerConfig), String> {
+fn read(file: File) -> Result<(String, DockerConfig), FetchedLoginError> {
     let mut text = String::new();
     let read = file
         .take(LOGIN_LEN_MAX as u64 + 1)
         .read_to_string(&mut text);
-    if read.map_err(|error| error.to_string())? > LOGIN_LEN_MAX {
-        return Err(format!("it is larger than {LOGIN_LEN_MAX} bytes"));
+    if read? > LOGIN_LEN_MAX {
+        return Err(FetchedLoginError::TooLarge);
     }
     let text = text.trim_start_matches('\u{feff}');
     Ok((text.to_owned(), DockerConfig::parse(text)?))

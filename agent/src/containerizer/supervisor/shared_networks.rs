@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use allotment_network::{Attached, Networks, Request};
 use tokio::sync::OnceCell;
 
+use super::error::NetworkProvisionError;
 use crate::core::ContainerId;
 
 /// In a container's folder: the name of the network that it shares.
@@ -118,13 +119,13 @@ impl SharedNetworks {
         networks: &Networks,
         request: Request,
         folder: &Path,
-    ) -> Result<Attached, String> {
+    ) -> Result<Attached, NetworkProvisionError> {
         let cell = self
             .lock()
             .get(&request.container)
             .map(|shared| Arc::clone(&shared.attached));
-        let cell = cell.ok_or("the tasks of its group have exited")?;
-        let failed = |error| format!("cannot enter the network of its group: {error}");
+        let cell = cell.ok_or(NetworkProvisionError::GroupExited)?;
+        let failed = |error| NetworkProvisionError::EnterGroupNetwork { error };
         std::fs::create_dir_all(folder).map_err(failed)?;
         std::fs::write(folder.join(RECORD), &request.container).map_err(failed)?;
         let attach = async || {
@@ -137,7 +138,10 @@ impl SharedNetworks {
             {
                 return Ok(attached);
             }
-            networks.attach(request).await
+            networks
+                .attach(request)
+                .await
+                .map_err(NetworkProvisionError::Attach)
         };
         let attached = cell.get_or_try_init(attach).await?;
         Ok(Attached {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
 
+use super::error::ImageProvisionError;
 use super::handle::{Order, Prepared};
 use super::launch_error::LaunchError;
 use super::rootless::is_rootless;
@@ -20,7 +21,7 @@ impl Supervisor {
         let needed = Isolator::FilesystemLinux;
         let in_vain = !is_rootless() && !self.isolation.contains(&needed);
         if prepared.launch.image.is_some() && in_vain {
-            let error = LaunchError::image(needed.lacks("an image"));
+            let error = ImageProvisionError::NeedsFilesystemIsolator;
             return self.fail(&prepared.launch.container, error);
         }
         let mut live = self.lock();
@@ -64,10 +65,10 @@ impl Supervisor {
                     fetcher
                         .fetch(&launch.uris, &sandbox, user.on_host().as_ref())
                         .await
-                        .map_err(LaunchError::fetch)?;
+                        .map_err(|error| LaunchError::Fetch(Box::new(error)))?;
                 }
                 if let Some(image) = launch.image.as_mut().filter(|_| has_files) {
-                    sandbox_login::adopt(image, &sandbox).map_err(LaunchError::image)?;
+                    sandbox_login::adopt(image, &sandbox)?;
                 }
                 // A framework can tell by a startup file's timestamp which inputs the task changed.
                 let startup = launch.confinement.startup.as_ref();
@@ -91,7 +92,7 @@ impl Supervisor {
                     let (owners, container, user) =
                         (owners.clone(), launch.container.clone(), user.clone());
                     let claimed = spawn_blocking(move || owners.claim(&volume, &container, &user));
-                    claimed.await.map_err(|error| error.to_string())??;
+                    claimed.await??;
                 }
                 if let (Some(group), Some(provided)) = (group, &mut provided) {
                     let working_dir = provided.image.as_ref();
@@ -100,7 +101,7 @@ impl Supervisor {
                     let open =
                         move || group.open(&launch, (&user, working_dir.as_deref()), &owners);
                     let opened = spawn_blocking(open).await;
-                    provided.volumes = opened.map_err(|error| error.to_string())??;
+                    provided.volumes = opened??;
                 }
                 Ok::<_, LaunchError>(provided)
             };
@@ -112,16 +113,14 @@ impl Supervisor {
 }
 
 /// Gives the files that root fetched to the image's main user.
-async fn hand_over(sandbox: &Path, user: &User) -> Result<(), String> {
+async fn hand_over(sandbox: &Path, user: &User) -> Result<(), LaunchError> {
     let Some((uid, gid, _)) = user.on_host() else {
         return Ok(());
     };
     let sandbox = sandbox.to_owned();
     let given = spawn_blocking(move || chown_tree(&sandbox, |_, _| (uid, gid))).await;
     let given = given.unwrap_or_else(|died| Err(died.into()));
-    given.map_err(|error| {
-        format!("cannot change the owner of the fetched files to uid {uid}: {error}")
-    })
+    given.map_err(|error| LaunchError::ChangeOwnerOfFetched { uid, error })
 }
 
 /// Whether a container is to have an image, a network or a name of its own, the cluster's DNS

@@ -9,6 +9,7 @@ use allotment_security::accounts::{self, Account};
 use nix::unistd::geteuid;
 
 use super::super::protocol::id_map::IdMap;
+use super::error::HostUserError;
 use crate::fetcher::Switch;
 
 /// In the work directory: `passwd` and `group` for each dynamic account.
@@ -54,7 +55,7 @@ impl User {
     ///
     /// # Errors
     /// A sentence when there is no such user here.
-    pub(crate) fn find(name: Option<&str>, switch_user: bool) -> Result<Self, String> {
+    pub(crate) fn find(name: Option<&str>, switch_user: bool) -> Result<Self, HostUserError> {
         let own = geteuid();
         // Its own number names it where there is no passwd file.
         let is_other = |name: &&str| *name != Self::own().name && *name != own.to_string();
@@ -64,12 +65,11 @@ impl User {
         else {
             return Ok(Self::own().clone());
         };
-        look_up(name)?.map(Self::of).ok_or_else(|| {
-            format!(
-                "user {name:?} does not exist on this agent; create it there, or name another in \
-                 the task's or framework's `user`"
-            )
-        })
+        look_up(name)?
+            .map(Self::of)
+            .ok_or_else(|| HostUserError::UnknownUser {
+                name: name.to_owned(),
+            })
     }
 
     /// Looks up the host user of a task with an image, which may be in one of Docker's forms:
@@ -78,7 +78,10 @@ impl User {
     ///
     /// # Errors
     /// A sentence when there is no such user here.
-    pub(super) fn find_for_image(name: Option<&str>, switch_user: bool) -> Result<Self, String> {
+    pub(super) fn find_for_image(
+        name: Option<&str>,
+        switch_user: bool,
+    ) -> Result<Self, HostUserError> {
         let Some(name) = name.filter(|_| switch_user && geteuid().is_root()) else {
             return Self::find(None, switch_user);
         };
@@ -101,12 +104,11 @@ impl User {
                 found => found,
             },
         };
-        account.map(Self::of).ok_or_else(|| {
-            format!(
-                "the host user {user:?} does not exist on this agent; create it there, or set the \
-                 task's `host_user` to an account that does"
-            )
-        })
+        account
+            .map(Self::of)
+            .ok_or_else(|| HostUserError::UnknownHostUser {
+                name: user.to_owned(),
+            })
     }
 
     /// The agent's own user.
@@ -152,7 +154,7 @@ impl User {
     ///
     /// # Errors
     /// A sentence.
-    pub(super) fn write_account_files(&self, work_dir: &Path) -> Result<(), String> {
+    pub(super) fn write_account_files(&self, work_dir: &Path) -> Result<(), HostUserError> {
         let (Some(directory), Some((id, ..))) = (self.account_files(work_dir), &self.switch) else {
             return Ok(());
         };
@@ -178,15 +180,16 @@ impl User {
             super::permissions::set_mode(&draft, 0o644)?;
             fs::rename(draft, path)
         };
-        entries.into_iter().try_for_each(write).map_err(|error| {
-            format!(
-                "cannot write the account files in {}: {error}",
-                directory.display()
-            )
-        })
+        entries
+            .into_iter()
+            .try_for_each(write)
+            .map_err(|error| HostUserError::WriteAccountFiles { directory, error })
     }
 }
 
-fn look_up(name: &str) -> Result<Option<Account>, String> {
-    accounts::by_name(name).map_err(|error| format!("cannot look up user {name:?}: {error}"))
+fn look_up(name: &str) -> Result<Option<Account>, HostUserError> {
+    accounts::by_name(name).map_err(|error| HostUserError::Lookup {
+        name: name.to_owned(),
+        error,
+    })
 }

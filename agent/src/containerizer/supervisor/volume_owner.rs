@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::protocol::id_map::{Mapping, RANGE_LEN};
 use super::containers::Live;
+use super::error::VolumeProvisionError;
 use super::user::User;
 use super::{permissions, sandbox, volume_seal};
 use crate::core::confinement::Source;
@@ -131,21 +132,19 @@ impl VolumeOwners {
         used: &Use,
         container: &ContainerId,
         user: &User,
-    ) -> Result<(), String> {
-        volume_seal::check(&self.work_dir, &used.volume).map_err(|error| error.to_string())?;
+    ) -> Result<(), VolumeProvisionError> {
+        volume_seal::check(&self.work_dir, &used.volume)?;
         let turn = {
             let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
             turns.retain(|_, turn| Arc::strong_count(turn) > 1);
             Arc::clone(turns.entry(used.volume.clone()).or_default())
         };
         let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
-        self.try_claim(used, container, user).map_err(|error| {
-            format!(
-                "cannot change the owner of the persistent volume {} to the task's host user: \
-                 {error}",
-                used.volume.display()
-            )
-        })
+        self.try_claim(used, container, user)
+            .map_err(|error| VolumeProvisionError::ChangeOwner {
+                path: used.volume.clone(),
+                error,
+            })
     }
 
     /// How a group uses a volume. Groups of one host user need no ACLs to share it, so it has those

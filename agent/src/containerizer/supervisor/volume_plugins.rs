@@ -14,6 +14,7 @@ use anyhow::Context as _;
 use http_body_util::{BodyExt, Limited};
 use serde_json::{Value, json};
 
+use super::error::VolumeProvisionError;
 use super::plugin_discovery::Plugin;
 use super::volume_owner::is_unused;
 use crate::core::confinement::Source;
@@ -40,7 +41,7 @@ impl VolumePlugins {
         &self,
         launch: &mut Launch,
         host_user: Option<&Switch>,
-    ) -> Result<(), String> {
+    ) -> Result<(), VolumeProvisionError> {
         let container = launch.container.as_str();
         let mut asked = Vec::new();
         let volumes = &mut launch.confinement.volumes;
@@ -66,9 +67,14 @@ impl VolumePlugins {
                 let answer = call(&plugin, "Mount", &mount).await?;
                 plugin.on_host(answer["Mountpoint"].as_str().unwrap_or_default())
             };
-            let place = mounted.await.map_err(|error| {
-                format!("the external volume {name:?} of {driver} is unavailable: {error:#}")
-            })?;
+            let place =
+                mounted
+                    .await
+                    .map_err(|error| VolumeProvisionError::ExternalUnavailable {
+                        name: name.clone(),
+                        driver: driver.clone(),
+                        error,
+                    })?;
             if let Some((uid, gid, _)) = host_user.filter(|_| !volume.read_only)
                 && is_unused(Path::new(&place))
                 && let Err(error) = chown(&place, Some(*uid), Some(*gid))

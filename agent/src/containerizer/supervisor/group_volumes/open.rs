@@ -10,6 +10,7 @@ use nix::unistd::{getegid, geteuid};
 
 use super::super::super::protocol::id_map::{IdMap, Mapping};
 use super::super::super::sys;
+use super::super::error::VolumeProvisionError;
 use super::super::rootless::is_rootless;
 use super::super::user::User;
 use super::super::volume_owner::VolumeOwners;
@@ -51,24 +52,23 @@ impl Group {
         launch: &Launch,
         (user, working_dir): (&User, Option<&str>),
         owners: &VolumeOwners,
-    ) -> Result<Opened, String> {
+    ) -> Result<Opened, VolumeProvisionError> {
         let Some(shared) = launch.shared.as_deref() else {
             return Ok(Opened::default());
         };
         let state = &mut *lock(&self.state);
         if state.is_removed {
-            return Err("its executor has ended".to_owned());
+            return Err(VolumeProvisionError::ExecutorEnded);
         }
         let root = root_of(user);
         let owner = owner_of(user, &root, shared.fs_group)?;
-        let failed = |error: io::Error| format!("cannot prepare the shared volumes: {error}");
+        let failed = |error| VolumeProvisionError::PrepareShared { error };
         let first = self.storage.owner(owner.uid).map_err(failed)?;
         if first != owner.uid {
-            return Err(format!(
-                "the executor's shared volumes belong to the host user {first}, and the task's is \
-                 {}; give all of its tasks the same `host_user`",
-                owner.uid
-            ));
+            return Err(VolumeProvisionError::DifferentHostUser {
+                owner_uid: first,
+                task_uid: owner.uid,
+            });
         }
         let mut opening = Opening {
             group: self,
@@ -88,7 +88,10 @@ impl Group {
         for (index, volume) in volumes.iter().enumerate() {
             if let Some(Source::Shared(part)) = &volume.source {
                 let source = opening.source(part, index, shared).map_err(|error| {
-                    format!("cannot mount the shared volume {:?}: {error}", part.volume)
+                    VolumeProvisionError::MountShared {
+                        name: part.volume.clone(),
+                        error,
+                    }
                 })?;
                 opened.trees.push(source);
             }
@@ -189,7 +192,11 @@ fn root_of(user: &User) -> User {
     User::in_image(String::new(), (0, 0, Vec::new()), id_map)
 }
 
-fn owner_of(user: &User, root: &User, fs_group: Option<u32>) -> Result<Owner, String> {
+fn owner_of(
+    user: &User,
+    root: &User,
+    fs_group: Option<u32>,
+) -> Result<Owner, VolumeProvisionError> {
     let (uid, gid) = match root.on_host() {
         Some((uid, gid, _)) => (uid, gid),
         None => (geteuid().as_raw(), getegid().as_raw()),
@@ -197,8 +204,8 @@ fn owner_of(user: &User, root: &User, fs_group: Option<u32>) -> Result<Owner, St
     // Without root, a container has one user, who owns everything.
     let fs_gid = match (fs_group.filter(|_| !is_rootless()), &user.id_map) {
         (Some(inside), Some(id_map)) => {
-            let unmapped = || format!("the container has no group {inside}; lower `fs_group`");
-            Some(id_map.gids.host_id(inside).ok_or_else(unmapped)?)
+            let unmapped = VolumeProvisionError::UnmappedFsGroup { gid: inside };
+            Some(id_map.gids.host_id(inside).ok_or(unmapped)?)
         }
         (on_host, _) => on_host,
     };

@@ -17,6 +17,7 @@ use std::path::Path;
 
 use allotment_images::remove::remove_all;
 
+use super::super::error::VolumeFilesReplaceError;
 use super::super::permissions::{directories_in, set_mode};
 use super::super::volume_owner::chown_tree;
 use super::Owner;
@@ -127,7 +128,7 @@ pub(super) fn snapshot(volume: &Path, sub_path: &str, copy: &Path, owner: Owner)
 }
 
 /// What all volumes in a directory hold, except for one.
-pub(super) fn size_of_others(all: &Path, except: &str) -> Result<Size, String> {
+pub(super) fn size_of_others(all: &Path, except: &str) -> Result<Size, VolumeFilesReplaceError> {
     let mut size = Size::default();
     for volume in directories_in(all) {
         if volume.ends_with(except) || volume.extension().is_some() {
@@ -138,7 +139,7 @@ pub(super) fn size_of_others(all: &Path, except: &str) -> Result<Size, String> {
             size.bytes += fs::metadata(file)?.len();
             Ok(())
         });
-        counted.map_err(|error| format!("cannot measure the other volumes: {error}"))?;
+        counted.map_err(|error| VolumeFilesReplaceError::Measure { error })?;
     }
     Ok(size)
 }
