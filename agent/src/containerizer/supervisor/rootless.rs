@@ -166,6 +166,6 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         apart.write(folder.path()).unwrap();
         assert_eq!(Apart::read(folder.path()), Some(apart));
-        assert_eq!(Apart::of(&Network::default()), Ok(None));
+        assert_eq!(Apart::of(&Network::default()).unwrap(), None);
     }
 }
