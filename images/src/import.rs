@@ -9,14 +9,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use ring::digest::{Context, SHA256};
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 
 use crate::layer::Limits;
 use crate::process::Process;
 use crate::pull::{Pulled, Turns, digest_of, hex};
-use crate::squashfs::{Extraction, too_large};
+use crate::squashfs::{Extraction, SquashfsError, too_large};
 use crate::store::{Image, Store};
-use crate::{clock, sif};
+use crate::{SifError, clock, sif};
 
 /// Each transferred copy of a file adds a hash, so they are forgotten at this number.
 const HASHES_MAX: usize = 1024;
@@ -26,6 +26,33 @@ const SETTLED: Duration = Duration::from_secs(2);
 
 /// A version of a file as one user sees it: uid, device, inode, length and time of change.
 type Version = (u32, u64, u64, u64, (i64, i64));
+
+/// Why an image file was not imported.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ImageImportError {
+    /// The file's metadata cannot be read.
+    #[error(transparent)]
+    Metadata(io::Error),
+    /// The file's contents cannot be read.
+    #[error("it cannot be read: {0}")]
+    Read(io::Error),
+    /// The file has no usable root file system.
+    #[error(transparent)]
+    Format(#[from] SifError),
+    /// The file changed between hashing and copying.
+    #[error("it changed while it was read; start the task again")]
+    Changed,
+    /// Unpacking failed.
+    #[error(transparent)]
+    Unpack(#[from] SquashfsError),
+    /// Writing to the store failed.
+    #[error("it cannot be stored: {0}; check the agent's free disk space")]
+    Store(io::Error),
+    /// The blocking task panicked or was cancelled.
+    #[error(transparent)]
+    Aborted(#[from] JoinError),
+}
 
 /// Unpacks SIF and SquashFS files into a store; cheap to clone.
 #[derive(Debug, Clone)]
@@ -51,10 +78,15 @@ impl Importer {
     ///
     /// # Errors
     /// The cause and the fix, as a clause.
-    pub async fn import(&self, file: File, uid: u32, name: &str) -> Result<Pulled, String> {
+    pub async fn import(
+        &self,
+        file: File,
+        uid: u32,
+        name: &str,
+    ) -> Result<Pulled, ImageImportError> {
         let this = self.clone();
         let hashed = spawn_blocking(move || this.hash(&file, uid).map(|found| (file, found)));
-        let (file, (partition, hash)) = hashed.await.map_err(|error| error.to_string())??;
+        let (file, (partition, hash)) = hashed.await??;
         let turn = self.turns.take(&hash).await;
         let (this, name) = (self.clone(), format!("sif:{name}"));
         // It continues for the other tasks if this one is killed.
@@ -62,18 +94,18 @@ impl Importer {
             let _turn = turn;
             this.keep((&file, partition), &hash, &name)
         });
-        kept.await.map_err(|error| error.to_string())?
+        kept.await?
     }
 
     fn hashes(&self) -> MutexGuard<'_, BTreeMap<Version, String>> {
         self.hashes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn hash(&self, file: &File, uid: u32) -> Result<(Range<u64>, String), String> {
-        let found = file.metadata().map_err(|error| error.to_string())?;
+    fn hash(&self, file: &File, uid: u32) -> Result<(Range<u64>, String), ImageImportError> {
+        let found = file.metadata().map_err(ImageImportError::Metadata)?;
         let partition = sif::root_partition(file, found.len())?;
         if partition.end - partition.start > self.limits.bytes {
-            return Err(too_large(self.limits));
+            return Err(too_large(self.limits).into());
         }
         let changed = (found.ctime(), found.ctime_nsec());
         let version = (uid, found.dev(), found.ino(), found.len(), changed);
@@ -82,7 +114,7 @@ impl Importer {
         }
         let now = clock::date().duration_since(UNIX_EPOCH).unwrap_or_default();
         let hash = copy((file, partition.clone()), io::sink());
-        let hash = hash.map_err(|error| format!("it cannot be read: {error}"))?;
+        let hash = hash.map_err(ImageImportError::Read)?;
         if now.saturating_sub(SETTLED).as_secs() > found.ctime().unsigned_abs() {
             let mut hashes = self.hashes();
             if hashes.len() >= HASHES_MAX {
@@ -93,7 +125,12 @@ impl Importer {
         Ok((partition, hash))
     }
 
-    fn keep(&self, source: (&File, Range<u64>), hash: &str, name: &str) -> Result<Pulled, String> {
+    fn keep(
+        &self,
+        source: (&File, Range<u64>),
+        hash: &str,
+        name: &str,
+    ) -> Result<Pulled, ImageImportError> {
         // Every user can list ids, and a registry image can name any layer by its chain. So the id
         // does not reveal the chain.
         let chain = format!("sif {hash}");
@@ -111,7 +148,7 @@ impl Importer {
         let (layer, bytes) = match self.store.layer(&chain) {
             Some(layer) => layer,
             None => {
-                let layer = self.store.begin_layer().map_err(not_stored)?;
+                let layer = self.store.begin_layer().map_err(ImageImportError::Store)?;
                 let unpacked = self.unpack(source, hash, (&layer, &chain));
                 let bytes = unpacked.inspect_err(|_| self.store.drop_layer(&layer))?;
                 (layer, bytes)
@@ -127,7 +164,10 @@ impl Importer {
             // No pull from a registry is served with it.
             pulled_with: Vec::new(),
         };
-        let image = self.store.keep_image(image, name).map_err(not_stored)?;
+        let image = self
+            .store
+            .keep_image(image, name)
+            .map_err(ImageImportError::Store)?;
         Ok(Pulled::new(image, pin))
     }
 
@@ -136,24 +176,20 @@ impl Importer {
         source: (&File, Range<u64>),
         hash: &str,
         (layer, chain): (&str, &str),
-    ) -> Result<u64, String> {
+    ) -> Result<u64, ImageImportError> {
         let target = self.store.layers_dir().join(layer);
         let (extraction, private) =
-            Extraction::begin(&target.with_extension("work")).map_err(not_stored)?;
+            Extraction::begin(&target.with_extension("work")).map_err(ImageImportError::Store)?;
         // Otherwise the file's owner could store other contents under this hash.
-        if copy(source, private).map_err(not_stored)? != hash {
-            return Err("it changed while it was read; start the task again".to_owned());
+        if copy(source, private).map_err(ImageImportError::Store)? != hash {
+            return Err(ImageImportError::Changed);
         }
         let bytes = extraction.finish(&target, self.limits)?;
         self.store
             .keep_layer(layer, chain, bytes)
-            .map_err(not_stored)?;
+            .map_err(ImageImportError::Store)?;
         Ok(bytes)
     }
-}
-
-fn not_stored(error: io::Error) -> String {
-    format!("it cannot be stored: {error}; check the agent's free disk space")
 }
 
 /// Copies a part of a file, and returns its hash.

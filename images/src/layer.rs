@@ -60,6 +60,49 @@ pub struct Applied {
     pub bytes: u64,
 }
 
+/// Why a layer was not unpacked.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LayerError {
+    /// The unpacking thread did not start.
+    #[error("cannot start a thread to unpack it: {0}")]
+    Spawn(io::Error),
+    /// The unpacking thread panicked.
+    #[error("the unpacking thread panicked; this is a bug")]
+    Panicked,
+    /// A system call that makes the image the root directory failed.
+    #[error("{action} failed: {}", error.desc())]
+    Enter {
+        /// The step that failed.
+        action: &'static str,
+        /// The cause.
+        error: nix::Error,
+    },
+    /// The archive cannot be decoded.
+    #[error("its archive is corrupt: {0}")]
+    Corrupt(io::Error),
+    /// The archive exceeds [`Limits::entries`].
+    #[error("it has more than {max} files")]
+    TooManyFiles {
+        /// The limit.
+        max: u64,
+    },
+    /// An entry cannot be written.
+    #[error("{} cannot be unpacked: {error}", path.display())]
+    Entry {
+        /// Its path in the image.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// An entry's path contains `..`.
+    #[error("its entry {} points outside the image", path.display())]
+    OutsideImage {
+        /// Its path in the archive.
+        path: PathBuf,
+    },
+}
+
 /// Two empty blocks are the end of an archive; and what its last file lacks of a block.
 const END_LEN: u64 = 3 * 512;
 
@@ -78,7 +121,7 @@ pub fn apply(
     below: &[String],
     name: &str,
     (limits, rights): (Limits, Rights),
-) -> Result<Applied, String> {
+) -> Result<Applied, LayerError> {
     let unpack = || {
         enter(layers, below, name, rights)?;
         let mut unpacker = Unpacker::new(limits, rights);
@@ -87,18 +130,14 @@ pub fn apply(
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("image-layer".to_owned());
         let unpacking = thread.spawn_scoped(scope, unpack);
-        let unpacking =
-            unpacking.map_err(|error| format!("cannot start a thread to unpack it: {error}"))?;
-        unpacking
-            .join()
-            .unwrap_or_else(|_| Err("the unpacking thread panicked; this is a bug".to_owned()))
+        let unpacking = unpacking.map_err(LayerError::Spawn)?;
+        unpacking.join().unwrap_or(Err(LayerError::Panicked))
     })
 }
 
 /// Makes the image up to this layer the root of the calling thread, for good.
-fn enter(layers: &Path, below: &[String], name: &str, rights: Rights) -> Result<(), String> {
-    let failed =
-        |what: &'static str| move |errno: nix::Error| format!("{what} failed: {}", errno.desc());
+fn enter(layers: &Path, below: &[String], name: &str, rights: Rights) -> Result<(), LayerError> {
+    let failed = |action: &'static str| move |error| LayerError::Enter { action, error };
     let nothing: Option<&str> = None;
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS)
         .map_err(failed("creating a mount namespace (which requires root)"))?;
@@ -184,8 +223,8 @@ impl Unpacker {
         }
     }
 
-    fn read(&mut self, mut archive: File) -> Result<Applied, String> {
-        let damaged = |error: io::Error| format!("its archive is corrupt: {error}");
+    fn read(&mut self, mut archive: File) -> Result<Applied, LayerError> {
+        let damaged = LayerError::Corrupt;
         let packing = packing_of(&mut archive).map_err(damaged)?;
         let mut stream = Hashed {
             source: unpacked(archive, packing),
@@ -197,7 +236,8 @@ impl Unpacker {
             let mut entry = entry.map_err(damaged)?;
             self.n_entries += 1;
             if self.n_entries > self.limits.entries {
-                return Err(format!("it has more than {} files", self.limits.entries));
+                let max = self.limits.entries;
+                return Err(LayerError::TooManyFiles { max });
             }
             // Metadata about the archive, such as the commit that `git archive` records.
             if entry.header().entry_type() == EntryType::XGlobalHeader {
@@ -205,7 +245,7 @@ impl Unpacker {
             }
             let path = place(&entry.path().map_err(damaged)?)?;
             self.put(&path, &mut entry)
-                .map_err(|error| format!("{} cannot be unpacked: {error}", path.display()))?;
+                .map_err(|error| LayerError::Entry { path, error })?;
         }
         for (path, seconds) in std::mem::take(&mut self.folders).iter().rev() {
             // A folder may have been deleted by a later entry.
@@ -408,17 +448,16 @@ fn packing_of(archive: &mut File) -> io::Result<Packing> {
 }
 
 /// Where an entry goes in the image.
-fn place(path: &Path) -> Result<PathBuf, String> {
+fn place(path: &Path) -> Result<PathBuf, LayerError> {
     let mut place = PathBuf::from("/");
     for part in path.components() {
         match part {
             Component::Normal(name) => place.push(name),
             Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
             Component::ParentDir => {
-                return Err(format!(
-                    "its entry {} points outside the image",
-                    path.display()
-                ));
+                return Err(LayerError::OutsideImage {
+                    path: path.to_owned(),
+                });
             }
         }
     }

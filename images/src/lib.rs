@@ -45,6 +45,7 @@ pub use name::Name;
 pub use process::Process;
 pub use pull::{Images, Progress, Pulled};
 pub use registry::Registries;
+pub use sif::SifError;
 pub use store::{Image, Root};
 pub use tags::Tags;
 pub use unpacker::Unpacker;

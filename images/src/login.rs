@@ -1,6 +1,7 @@
 //! Who we are at a registry, as Docker's `config.json` says it.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -20,7 +21,12 @@ const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, PartialEq, Eq)]
 pub enum Login {
     /// User and password.
-    Password(String, String),
+    Password {
+        /// The user name.
+        user: String,
+        /// The password.
+        password: String,
+    },
     /// A token that buys others from the registry's token server.
     Identity(String),
 }
@@ -28,10 +34,54 @@ pub enum Login {
 impl std::fmt::Debug for Login {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Password(..) => "Password(…)",
+            Self::Password { .. } => "Password(…)",
             Self::Identity(_) => "Identity(…)",
         })
     }
+}
+
+/// Why a registry's credentials could not be looked up.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RegistryLoginError {
+    /// The configuration file cannot be read.
+    #[error("{} cannot be read: {error}", path.display())]
+    ReadConfig {
+        /// The configuration file.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// The configuration file cannot be parsed.
+    #[error("{} is not a valid Docker configuration: {error}", path.display())]
+    InvalidConfig {
+        /// The configuration file.
+        path: PathBuf,
+        /// The cause.
+        error: serde_json::Error,
+    },
+    /// The credential helper cannot be run.
+    #[error("the credential helper {program} cannot be run: {error}")]
+    HelperFailed {
+        /// The name of the helper program.
+        program: String,
+        /// The cause.
+        error: io::Error,
+    },
+    /// The credential helper ran for too long.
+    #[error("the credential helper {program} did not respond")]
+    HelperTimedOut {
+        /// The name of the helper program.
+        program: String,
+    },
+    /// The credential helper's output cannot be parsed.
+    #[error("the credential helper {program} returned invalid credentials: {error}")]
+    HelperOutput {
+        /// The name of the helper program.
+        program: String,
+        /// The cause.
+        error: serde_json::Error,
+    },
 }
 
 /// Docker's `config.json`, or what its `auths` held in the older `.dockercfg`.
@@ -64,8 +114,8 @@ impl DockerConfig {
     ///
     /// # Errors
     /// What is wrong with the text.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let config: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    pub fn parse(text: &str) -> Result<Self, serde_json::Error> {
+        let config: Self = serde_json::from_str(text)?;
         let is_old = config.auths.is_empty()
             && config.cred_helpers.is_empty()
             && config.creds_store.is_none();
@@ -110,7 +160,7 @@ impl DockerConfig {
     ///
     /// # Errors
     /// A helper that cannot be asked; without credentials there is none.
-    pub async fn login(&self, registry: &str) -> Result<Option<Login>, String> {
+    pub async fn login(&self, registry: &str) -> Result<Option<Login>, RegistryLoginError> {
         let keys = |map: &BTreeMap<String, String>| find(map, registry).cloned();
         if let Some(helper) = keys(&self.cred_helpers).or_else(|| self.creds_store.clone()) {
             let found = ask(&helper, key_of(registry)).await?;
@@ -132,12 +182,18 @@ impl Entry {
             return Some(Login::Identity(token.clone()));
         }
         if let (Some(user), Some(password)) = (&self.username, &self.password) {
-            return Some(Login::Password(user.clone(), password.clone()));
+            return Some(Login::Password {
+                user: user.clone(),
+                password: password.clone(),
+            });
         }
         let decoded = BASE64_STANDARD.decode(self.auth.as_ref()?.trim()).ok()?;
         let text = String::from_utf8(decoded).ok()?;
         let (user, password) = text.trim_end_matches('\0').split_once(':')?;
-        Some(Login::Password(user.to_owned(), password.to_owned()))
+        Some(Login::Password {
+            user: user.to_owned(),
+            password: password.to_owned(),
+        })
     }
 }
 
@@ -163,9 +219,9 @@ fn find<'a, T>(map: &'a BTreeMap<String, T>, registry: &str) -> Option<&'a T> {
 }
 
 /// Runs `docker-credential-NAME get`.
-async fn ask(helper: &str, server: &str) -> Result<Option<Login>, String> {
+async fn ask(helper: &str, server: &str) -> Result<Option<Login>, RegistryLoginError> {
     let program = format!("docker-credential-{helper}");
-    let failed = |why: String| format!("the credential helper {program} {why}");
+
     let asked = async {
         let mut child = Command::new(&program)
             .arg("get")
@@ -179,20 +235,24 @@ async fn ask(helper: &str, server: &str) -> Result<Option<Login>, String> {
         }
         child.wait_with_output().await
     };
-    let output = tokio::time::timeout(HELPER_TIMEOUT, asked)
-        .await
-        .map_err(|_| failed("did not respond".to_owned()))?
-        .map_err(|error| failed(format!("cannot be run: {error}")))?;
+    let output = match tokio::time::timeout(HELPER_TIMEOUT, asked).await {
+        Ok(Ok(output)) => output,
+        Ok(Err(error)) => return Err(RegistryLoginError::HelperFailed { program, error }),
+        Err(_) => return Err(RegistryLoginError::HelperTimedOut { program }),
+    };
     if !output.status.success() {
         // "credentials not found in native keychain" comes with exit code 1.
         return Ok(None);
     }
     let found: Helped = serde_json::from_slice(&output.stdout)
-        .map_err(|error| failed(format!("returned invalid credentials: {error}")))?;
+        .map_err(|error| RegistryLoginError::HelperOutput { program, error })?;
     Ok(Some(if found.username == "<token>" {
         Login::Identity(found.secret)
     } else {
-        Login::Password(found.username, found.secret)
+        Login::Password {
+            user: found.username,
+            password: found.secret,
+        }
     }))
 }
 
@@ -213,7 +273,7 @@ impl Logins {
     ///
     /// # Errors
     /// A sentence when the file or a helper cannot be used.
-    pub async fn of(&self, registry: &str) -> Result<Option<Login>, String> {
+    pub async fn of(&self, registry: &str) -> Result<Option<Login>, RegistryLoginError> {
         match self {
             Self::None => Ok(None),
             Self::File(file) => read(file).await?.login(registry).await,
@@ -222,19 +282,24 @@ impl Logins {
     }
 }
 
-async fn read(file: &Path) -> Result<DockerConfig, String> {
+async fn read(file: &Path) -> Result<DockerConfig, RegistryLoginError> {
     let text = match tokio::fs::read_to_string(file).await {
         Ok(text) => text,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Ok(DockerConfig::default());
         }
-        Err(error) => return Err(format!("{} cannot be read: {error}", file.display())),
+        Err(error) => {
+            return Err(RegistryLoginError::ReadConfig {
+                path: file.to_owned(),
+                error,
+            });
+        }
     };
     DockerConfig::parse(text.trim_start_matches('\u{feff}')).map_err(|error| {
-        format!(
-            "{} is not a valid Docker configuration: {error}",
-            file.display()
-        )
+        RegistryLoginError::InvalidConfig {
+            path: file.to_owned(),
+            error,
+        }
     })
 }
 
@@ -253,7 +318,10 @@ mod tests {
     #[tokio::test]
     async fn every_form_of_credentials_is_read() {
         let password = |user: &str, password: &str| {
-            Some(Login::Password(user.to_owned(), password.to_owned()))
+            Some(Login::Password {
+                user: user.to_owned(),
+                password: password.to_owned(),
+            })
         };
         // user:pass:word
         let auths = r#"{"auths": {
@@ -278,7 +346,7 @@ mod tests {
     #[tokio::test]
     async fn a_helper_that_is_not_there_is_named() {
         let config = DockerConfig::parse(r#"{"credsStore": "nowhere"}"#).unwrap();
-        let error = config.login("own").await.unwrap_err();
+        let error = config.login("own").await.unwrap_err().to_string();
         assert!(error.contains("docker-credential-nowhere"), "{error}");
     }
 }

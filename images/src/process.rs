@@ -43,6 +43,30 @@ pub enum Asked<'a> {
     Words(&'a [String]),
 }
 
+/// Why a task's command or user cannot be resolved in its image.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ImageProcessError {
+    /// Neither the image nor the task names a program.
+    #[error(
+        "the image names no program to run (neither ENTRYPOINT nor CMD); give the task a \
+         command"
+    )]
+    NoProgram,
+    /// The image does not define the user.
+    #[error("the image has no user {user:?} in its /etc/passwd")]
+    UnknownUser {
+        /// The requested user.
+        user: String,
+    },
+    /// The image does not define the group.
+    #[error("the image has no group {group:?} in its /etc/group")]
+    UnknownGroup {
+        /// The requested group.
+        group: String,
+    },
+}
+
 impl Process {
     /// As the image's configuration has it.
     pub fn of(config: &ImageConfiguration) -> Self {
@@ -72,7 +96,7 @@ impl Process {
     ///
     /// # Errors
     /// Neither the image nor the task names a program.
-    pub fn command(&self, asked: Asked<'_>) -> Result<Vec<String>, String> {
+    pub fn command(&self, asked: Asked<'_>) -> Result<Vec<String>, ImageProcessError> {
         let own = |text: &str| text.to_owned();
         let command = match asked {
             Asked::Shell(line) => vec![own("/bin/sh"), own("-c"), own(line)],
@@ -87,9 +111,7 @@ impl Process {
             }
         };
         if command.first().is_none_or(String::is_empty) {
-            return Err(own(
-                "the image names no program to run (neither ENTRYPOINT nor CMD); give the task a command",
-            ));
+            return Err(ImageProcessError::NoProgram);
         }
         Ok(command)
     }
@@ -127,7 +149,7 @@ pub struct Identity {
 ///
 /// # Errors
 /// A name that the image does not know.
-pub fn identity(user: &str, passwd: &str, group: &str) -> Result<Identity, String> {
+pub fn identity(user: &str, passwd: &str, group: &str) -> Result<Identity, ImageProcessError> {
     let (user, wanted_group) = user.split_once(':').unwrap_or((user, ""));
     let user = if user.is_empty() { "0" } else { user };
     let number: Option<u32> = user.parse().ok();
@@ -145,7 +167,9 @@ pub fn identity(user: &str, passwd: &str, group: &str) -> Result<Identity, Strin
     let known = passwd.iter().find(is_user);
     let field = |at: usize| known.and_then(|row| row.get(at)).map(String::as_str);
     let uid = field(2).and_then(|uid| uid.parse().ok()).or(number);
-    let uid = uid.ok_or_else(|| format!("the image has no user {user:?} in its /etc/passwd"))?;
+    let uid = uid.ok_or_else(|| ImageProcessError::UnknownUser {
+        user: user.to_owned(),
+    })?;
     let groups = rows(group);
     let home = field(5).filter(|home| !home.is_empty()).unwrap_or("/");
     let gid_of = |row: &Vec<String>| row.get(2).and_then(|gid| gid.parse::<u32>().ok());
@@ -175,14 +199,16 @@ pub fn identity(user: &str, passwd: &str, group: &str) -> Result<Identity, Strin
 ///
 /// # Errors
 /// A name that the image does not know.
-pub fn group_id(wanted: &str, group: &str) -> Result<u32, String> {
+pub fn group_id(wanted: &str, group: &str) -> Result<u32, ImageProcessError> {
     let named = group.lines().find_map(|line| {
         let mut fields = line.split(':');
         (fields.next()? == wanted).then(|| fields.nth(1)?.parse().ok())?
     });
     named
         .or_else(|| wanted.parse().ok())
-        .ok_or_else(|| format!("the image has no group {wanted:?} in its /etc/group"))
+        .ok_or_else(|| ImageProcessError::UnknownGroup {
+            group: wanted.to_owned(),
+        })
 }
 
 #[cfg(test)]
@@ -244,7 +270,8 @@ mod tests {
         }
         let error = Process::default()
             .command(Asked::Arguments(&[]))
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("ENTRYPOINT"), "{error}");
     }
 
@@ -268,7 +295,7 @@ mod tests {
         is("web:logs", 33, 50, &[], "/var/www");
         is("1000:7", 1000, 7, &[], "/");
         is("1000", 1000, 0, &[], "/");
-        assert!(of("nobody").unwrap_err().contains("nobody"));
-        assert!(of("web:nobody").unwrap_err().contains("group"));
+        assert!(of("nobody").unwrap_err().to_string().contains("nobody"));
+        assert!(of("web:nobody").unwrap_err().to_string().contains("group"));
     }
 }

@@ -420,17 +420,19 @@ impl Images {
         let unpacking = tokio::task::spawn_blocking(move || {
             let layer = store.begin_layer().map_err(|error| error.to_string())?;
             let unpacked = unpacker.apply(archive, &store.layers_dir(), &below, &layer, limits);
-            let kept = unpacked.and_then(|applied| {
-                if applied.diff_id != diff {
-                    return Err(format!(
-                        "a layer unpacks to the digest {} instead of {diff}",
-                        applied.diff_id
-                    ));
-                }
-                let kept = store.keep_layer(&layer, &chain, applied.bytes);
-                kept.map_err(|error| error.to_string())
-                    .map(|()| applied.bytes)
-            });
+            let kept = unpacked
+                .map_err(|error| error.to_string())
+                .and_then(|applied| {
+                    if applied.diff_id != diff {
+                        return Err(format!(
+                            "a layer unpacks to the digest {} instead of {diff}",
+                            applied.diff_id
+                        ));
+                    }
+                    let kept = store.keep_layer(&layer, &chain, applied.bytes);
+                    kept.map_err(|error| error.to_string())
+                        .map(|()| applied.bytes)
+                });
             if kept.is_err() {
                 store.drop_layer(&layer);
             }
@@ -484,7 +486,7 @@ impl Images {
                         part.add(&data).map_err(broken)?;
                     }
                     Ok(None) => break "the connection closed".to_owned(),
-                    Ok(Some(Err(why))) => break why,
+                    Ok(Some(Err(error))) => break error.to_string(),
                     Err(_) => break "the download stalled".to_owned(),
                 }
             };

@@ -315,7 +315,7 @@ impl Client {
                 headers.insert(header::AUTHORIZATION, token);
             }
             let answer = self.web.get(&url, &headers, query.timeout).await;
-            let answer = answer.map_err(Failure::silence)?;
+            let answer = answer.map_err(|error| Failure::silence(error.to_string()))?;
             if let Some(outage) = Failure::outage("it", &answer) {
                 return Err(outage);
             }
@@ -376,10 +376,11 @@ impl Client {
             Some(_) => endpoint.base.split_once("://").map_or("", |(_, host)| host),
             None => name.registry(),
         };
-        let login = self.settings.logins.of(host).await.map_err(refused)?;
+        let login = self.settings.logins.of(host).await;
+        let login = login.map_err(|error| refused(error.to_string()))?;
         let (value, lives) = match Challenge::of(headers) {
             Some(Challenge::Basic) => {
-                let Some(Login::Password(user, password)) = login else {
+                let Some(Login::Password { user, password }) = login else {
                     return Err(refused("it requires a user name and password".to_owned()));
                 };
                 (basic(&user, &password), Duration::MAX)
@@ -428,7 +429,9 @@ impl Client {
         let invalid = |error: &dyn std::fmt::Display| {
             refused(format!("its token server {realm:?} is invalid: {error}"))
         };
-        let silence = |why| Failure::silence(format!("its token server failed: {why}"));
+        let silence = |why: &dyn std::fmt::Display| {
+            Failure::silence(format!("its token server failed: {why}"))
+        };
         let mut url = url::Url::parse(realm).map_err(|error| invalid(&error))?;
         let mut fields = vec![("scope", scope)];
         fields.extend(service.map(|service| ("service", service)));
@@ -442,7 +445,7 @@ impl Client {
             self.web.send(request, query.timeout).await
         } else {
             let mut headers = HeaderMap::new();
-            if let Some(Login::Password(user, password)) = &login
+            if let Some(Login::Password { user, password }) = &login
                 && let Ok(value) = HeaderValue::try_from(basic(user, password))
             {
                 headers.insert(header::AUTHORIZATION, value);
@@ -450,7 +453,7 @@ impl Client {
             url.query_pairs_mut().extend_pairs(&fields);
             self.web.get(url.as_str(), &headers, query.timeout).await
         };
-        let answer = answer.map_err(silence)?;
+        let answer = answer.map_err(|error| silence(&error))?;
         if let Some(outage) = Failure::outage("its token server", &answer) {
             return Err(outage);
         }
@@ -458,7 +461,8 @@ impl Client {
         if !status.is_success() {
             return Err(refused(format!("its token server returned {status}")));
         }
-        Token::read(&document(answer).await.map_err(silence)?).map_err(refused)
+        let text = document(answer).await.map_err(|why| silence(&why))?;
+        Token::read(&text).map_err(|error| refused(error.to_string()))
     }
 
     /// Which tags there are, to help whoever named another one.

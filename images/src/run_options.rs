@@ -3,6 +3,7 @@
 //! Frameworks check them at submission and agents apply them, with this one parser. An option is
 //! applied, needs no action, is [`Ignored`] with a warning, or is rejected by name.
 
+mod error;
 mod ignored;
 mod mounts;
 mod publish;
@@ -12,6 +13,7 @@ use std::net::IpAddr;
 use allotment_types::resources;
 
 use crate::capabilities::Capabilities;
+pub use error::RunOptionError;
 pub use ignored::Ignored;
 use mounts::tmpfs;
 pub use mounts::{Volume, VolumeSource, absolute, mount_point};
@@ -128,9 +130,9 @@ impl RunOptions {
     ///
     /// # Errors
     /// Why the option or its value is rejected.
-    pub fn read(&mut self, key: &str, value: &str) -> Result<(), String> {
+    pub fn read(&mut self, key: &str, value: &str) -> Result<(), RunOptionError> {
         if value.contains('\0') {
-            return Err("it contains a NUL byte; remove it".to_owned());
+            return Err(RunOptionError::NulByte);
         }
         let key = name(key);
         // Spaces around a variable's value are part of it.
@@ -144,8 +146,7 @@ impl RunOptions {
             "user" | "u" => self.user = Some(own()),
             "group-add" => self.groups.push(own()),
             "stop-signal" => {
-                let signal =
-                    signal_number(value).ok_or("it is not a valid signal; use one like SIGQUIT")?;
+                let signal = signal_number(value).ok_or(RunOptionError::InvalidSignal)?;
                 self.stop_signal = Some(signal);
             }
             "read-only" => self.read_only = flag(value)?,
@@ -153,15 +154,15 @@ impl RunOptions {
             "hostname" | "h" => self.hostname = Some(hostname(value)?),
             "domainname" if value.len() <= 253 && is_word(value) => self.domainname = Some(own()),
             "domainname" => {
-                return Err("a domain has 1 to 253 letters, digits and `_.-`".to_owned());
+                return Err(RunOptionError::InvalidDomain);
             }
             "network" | "net" if value.starts_with("container:") => {
-                return Err("only containers of one pod can share a network".to_owned());
+                return Err(RunOptionError::ContainerNetwork);
             }
             "network" | "net" => self.network = Some(own()),
             "add-host" => self.hosts.push(host(value)?),
             "publish" | "p" => {
-                let invalid = "it is invalid; write for example 127.0.0.1:8080:80/tcp";
+                let invalid = RunOptionError::InvalidPublish;
                 self.publish.push(Publish::parse(value).ok_or(invalid)?);
             }
             "dns" => self.dns_servers.push(address(value)?),
@@ -174,7 +175,9 @@ impl RunOptions {
             "sysctl" => self.sysctls.push(sysctl(value)?),
             "ulimit" => self.ulimits.push(ulimit(value)?),
             "pids-limit" => {
-                let limit: i64 = value.parse().map_err(|_| "it is not a whole number")?;
+                let limit: i64 = value
+                    .parse()
+                    .map_err(|_| RunOptionError::InvalidPidsLimit)?;
                 self.pids_limit = u64::try_from(limit).ok().filter(|limit| *limit > 0);
             }
             "cap-add" => self.added_capabilities |= capabilities(value)?,
@@ -188,32 +191,32 @@ impl RunOptions {
             "ipc" => match value {
                 "host" => self.host_ipc = true,
                 "" | "private" | "none" | "shareable" => {}
-                _ => return Err("only `private` and `host` are supported".to_owned()),
+                _ => return Err(RunOptionError::UnsupportedIpcMode),
             },
             "pid" => match value {
                 "host" => self.host_pid = true,
                 "" => {}
-                _ => return Err("only `host` is supported".to_owned()),
+                _ => return Err(RunOptionError::UnsupportedPidMode),
             },
             "security-opt" => self.read_security(value)?,
             known if NO_ACTION.contains(&known) => {}
-            other => return Err(format!("this option is not supported; {}", instead(other))),
+            other => {
+                return Err(RunOptionError::Unsupported {
+                    key: other.to_owned(),
+                });
+            }
         }
         Ok(())
     }
 
-    fn read_security(&mut self, value: &str) -> Result<(), String> {
+    fn read_security(&mut self, value: &str) -> Result<(), RunOptionError> {
         match value.split_once(['=', ':']).unwrap_or((value, "")) {
             ("seccomp", "unconfined") => self.seccomp_unconfined = true,
             ("no-new-privileges", value) => self.no_new_privileges = flag(value)?,
             // No container has an AppArmor profile or an SELinux label.
             ("apparmor", "unconfined") | ("label", "disable") => {}
             _ => {
-                return Err(
-                    "only no-new-privileges, seccomp=unconfined, apparmor=unconfined and \
-                     label=disable are supported"
-                        .to_owned(),
-                );
+                return Err(RunOptionError::UnsupportedSecurityOption);
             }
         }
         Ok(())
@@ -223,17 +226,13 @@ impl RunOptions {
     ///
     /// # Errors
     /// The setting, and the namespace that it needs.
-    pub fn check_sysctls(&self, has_own_network: bool) -> Result<(), String> {
+    pub fn check_sysctls(&self, has_own_network: bool) -> Result<(), RunOptionError> {
         for (name, _) in &self.sysctls {
             if name.starts_with("net.") && !has_own_network {
-                return Err(format!(
-                    "the sysctl {name} would change the host's network; use a bridge network"
-                ));
+                return Err(RunOptionError::HostNetworkSysctl { name: name.clone() });
             }
             if is_ipc_sysctl(name) && self.host_ipc {
-                return Err(format!(
-                    "the sysctl {name} would change the host's IPC namespace; remove ipc=host"
-                ));
+                return Err(RunOptionError::HostIpcSysctl { name: name.clone() });
             }
         }
         Ok(())
@@ -284,31 +283,34 @@ pub fn signal_number(text: &str) -> Option<i32> {
     (1..=RTMAX).contains(&number).then_some(number)
 }
 
-fn flag(value: &str) -> Result<bool, String> {
+fn flag(value: &str) -> Result<bool, RunOptionError> {
     match value.to_ascii_lowercase().as_str() {
         "" | "true" | "t" | "1" => Ok(true),
         "false" | "f" | "0" => Ok(false),
-        _ => Err("it is neither true nor false".to_owned()),
+        _ => Err(RunOptionError::InvalidFlag),
     }
 }
 
-fn pair(value: &str, form: &str) -> Result<(String, String), String> {
+fn pair(value: &str, form: &'static str) -> Result<(String, String), RunOptionError> {
     match value.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(format!("it has no `=`; write {form}")),
+        _ => Err(RunOptionError::InvalidPair { form }),
     }
 }
 
-fn address(text: &str) -> Result<IpAddr, String> {
+fn address(text: &str) -> Result<IpAddr, RunOptionError> {
     let bare = text.trim_start_matches('[').trim_end_matches(']');
-    bare.parse()
-        .map_err(|_| format!("{text:?} is not an IP address"))
+    bare.parse().map_err(|_| RunOptionError::InvalidAddress {
+        text: text.to_owned(),
+    })
 }
 
-fn host(value: &str) -> Result<(String, String), String> {
-    let (name, to) = value.split_once([':', '=']).ok_or("write NAME:ADDRESS")?;
+fn host(value: &str) -> Result<(String, String), RunOptionError> {
+    let (name, to) = value
+        .split_once([':', '='])
+        .ok_or(RunOptionError::InvalidHost)?;
     if name.is_empty() || name.contains(char::is_control) {
-        return Err("write NAME:ADDRESS".to_owned());
+        return Err(RunOptionError::InvalidHost);
     }
     let to = match to {
         HOST_GATEWAY => to.to_owned(),
@@ -321,31 +323,31 @@ fn host(value: &str) -> Result<(String, String), String> {
 ///
 /// # Errors
 /// What a host name may contain.
-pub fn hostname(name: &str) -> Result<String, String> {
+pub fn hostname(name: &str) -> Result<String, RunOptionError> {
     if name.len() <= 64 && is_word(name) {
         return Ok(name.to_owned());
     }
-    Err("a host name has up to 64 letters, digits and `_.-`".to_owned())
+    Err(RunOptionError::InvalidHostname)
 }
 
 /// `/dev/fuse[:/dev/fuse][:rwm]`.
-fn device(value: &str) -> Result<(String, String), String> {
+fn device(value: &str) -> Result<(String, String), RunOptionError> {
     let parts: Vec<&str> = value.split(':').collect();
     let (host, path, access) = match parts[..] {
         [host] => (host, host, "rw"),
         [host, path] if path.starts_with('/') => (host, path, "rw"),
         [host, access] => (host, host, access),
         [host, path, access] => (host, path, access),
-        _ => return Err("write HOST_PATH[:PATH]".to_owned()),
+        _ => return Err(RunOptionError::InvalidDevice),
     };
     if !["rw", "rwm"].contains(&access) {
-        return Err(format!(
-            "the access {access:?} cannot be enforced; use rw or rwm"
-        ));
+        return Err(RunOptionError::UnsupportedDeviceAccess {
+            access: access.to_owned(),
+        });
     }
     let path = absolute(path)?;
     if !path.starts_with("/dev/") {
-        return Err(format!("{path:?} is not below /dev; name a device file"));
+        return Err(RunOptionError::DeviceOutsideDev { path });
     }
     Ok((absolute(host)?, path))
 }
@@ -365,60 +367,54 @@ fn is_ipc_sysctl(name: &str) -> bool {
     name.starts_with("fs.mqueue.") || of_kernel.is_some_and(|name| KERNEL.contains(&name))
 }
 
-fn sysctl(value: &str) -> Result<(String, String), String> {
+fn sysctl(value: &str) -> Result<(String, String), RunOptionError> {
     let (name, value) = pair(value, "NAME=VALUE")?;
     if !name.split('.').all(is_word) || !(name.starts_with("net.") || is_ipc_sysctl(&name)) {
-        return Err(format!(
-            "{name:?} is not a setting of the container's network or IPC namespace; set it on the \
-             agent's host"
-        ));
+        return Err(RunOptionError::UnsupportedSysctl { name });
     }
     Ok((name, value))
 }
 
-fn capabilities(value: &str) -> Result<u64, String> {
+fn capabilities(value: &str) -> Result<u64, RunOptionError> {
     if value.eq_ignore_ascii_case("all") {
         return Ok(UNLIMITED);
     }
     let read: Result<Capabilities, _> = value.parse();
     read.map(Capabilities::bits)
-        .map_err(|error| error.to_string())
+        .map_err(RunOptionError::UnknownCapability)
 }
 
 /// `nofile=1024:2048`.
-fn ulimit(value: &str) -> Result<(String, u64, u64), String> {
+fn ulimit(value: &str) -> Result<(String, u64, u64), RunOptionError> {
     let (name, limits) = pair(value, "NAME=SOFT[:HARD]")?;
     if !ULIMITS.contains(&name.to_ascii_lowercase().as_str()) {
-        return Err(format!(
-            "the ulimit {name:?} is unknown; use one of {}",
-            ULIMITS.join(", ")
-        ));
+        return Err(RunOptionError::UnknownUlimit { name });
     }
     let (soft, hard) = limits.split_once(':').unwrap_or((&limits, &limits));
     let number = |text: &str| match text {
         "-1" | "unlimited" => Ok(UNLIMITED),
-        _ => text
-            .parse()
-            .map_err(|_| format!("{text:?} is not a whole number")),
+        _ => text.parse().map_err(|_| RunOptionError::InvalidUlimit {
+            text: text.to_owned(),
+        }),
     };
     let (soft, hard) = (number(soft)?, number(hard)?);
     if soft > hard {
-        return Err("its soft limit is above the hard one".to_owned());
+        return Err(RunOptionError::SoftLimitAboveHard);
     }
     Ok((name, soft, hard))
 }
 
 /// `64m` or `1.5GiB`, as Docker reads sizes.
-fn size(value: &str) -> Result<u64, String> {
+fn size(value: &str) -> Result<u64, RunOptionError> {
     let bytes = resources::bytes(value).or_else(|| resources::bytes(&format!("{value}b")));
-    bytes.ok_or_else(|| "it is not a size such as 64m".to_owned())
+    bytes.ok_or(RunOptionError::InvalidSize)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn of(parameters: &[(&str, &str)]) -> Result<RunOptions, String> {
+    fn of(parameters: &[(&str, &str)]) -> Result<RunOptions, RunOptionError> {
         let mut options = RunOptions::default();
         for (key, value) in parameters {
             options.read(key, value)?;
@@ -487,7 +483,7 @@ mod tests {
             ("sysctl", "kernel.core_pattern=|/x", "agent's host"),
             ("sysctl", "net./../kernel.panic=1", "agent's host"),
         ] {
-            let error = of(&[(key, value)]).unwrap_err();
+            let error = of(&[(key, value)]).unwrap_err().to_string();
             assert!(error.contains(why), "{key}={value}: {error}");
         }
     }

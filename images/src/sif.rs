@@ -35,26 +35,58 @@ const ARCHITECTURES: [(&[u8], &str); 4] = [
 
 const REBUILD: &str = "convert it with `apptainer build new.sif old.sif`";
 
+/// Why a file has no usable root file system.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SifError {
+    /// The file starts with neither magic number.
+    #[error("it is not a SIF or SquashFS file; build one with `apptainer build`")]
+    UnknownFormat,
+    /// A descriptor or partition lies beyond the end of the file.
+    #[error("it is truncated or corrupt; copy or build it again")]
+    Truncated,
+    /// The file has an overlay partition.
+    #[error(
+        "it has an overlay partition, which is not supported; build it again with those files in \
+         the image"
+    )]
+    Overlay,
+    /// The file has no root partition.
+    #[error(
+        "it has no root file system partition; build it with `apptainer build`, not as an \
+         OCI-SIF"
+    )]
+    NoRootPartition,
+    /// The root partition is not a plain SquashFS.
+    #[error("its file system is encrypted or not SquashFS; {REBUILD}")]
+    UnsupportedFileSystem,
+    /// The image was built for another architecture.
+    #[error("it is for {image} and this agent is {agent}; require a matching `Arch`")]
+    WrongArchitecture {
+        /// The image's architecture.
+        image: &'static str,
+        /// The agent's architecture.
+        agent: &'static str,
+    },
+}
+
 /// The bytes of `file`, which has `len` bytes, that hold its SquashFS. Blocks.
 ///
 /// # Errors
 /// The cause and the fix, as a clause.
-pub(crate) fn root_partition(file: &File, len: u64) -> Result<Range<u64>, String> {
-    let truncated = || "it is truncated or corrupt; copy or build it again".to_owned();
+pub(crate) fn root_partition(file: &File, len: u64) -> Result<Range<u64>, SifError> {
     let mut header = [0; HEADER_LEN];
     let has_header = file.read_exact_at(&mut header, 0).is_ok();
     if has_header && header.starts_with(b"hsqs") {
         return Ok(0..len);
     }
     if !has_header || !header[MAGIC_AT..].starts_with(b"SIF_MAGIC") {
-        return Err(
-            "it is not a SIF or SquashFS file; build one with `apptainer build`".to_owned(),
-        );
+        return Err(SifError::UnknownFormat);
     }
     let count = number(&header, DESCRIPTOR_COUNT_AT, 8).min(DESCRIPTORS_MAX);
     let mut table = vec![0; usize::try_from(count).unwrap_or(0) * DESCRIPTOR_LEN];
     let read = file.read_exact_at(&mut table, number(&header, DESCRIPTORS_AT, 8));
-    read.map_err(|_| truncated())?;
+    read.map_err(|_| SifError::Truncated)?;
     let partition = |role| {
         table.chunks_exact(DESCRIPTOR_LEN).find(|one| {
             number(one, 0, 4) == TYPE_PARTITION
@@ -63,32 +95,25 @@ pub(crate) fn root_partition(file: &File, len: u64) -> Result<Range<u64>, String
         })
     };
     if partition(ROLE_OVERLAY).is_some() {
-        return Err(
-            "it has an overlay partition, which is not supported; build it again with \
-                    those files in the image"
-                .to_owned(),
-        );
+        return Err(SifError::Overlay);
     }
-    let root = partition(ROLE_ROOT).ok_or(
-        "it has no root file system partition; build it with `apptainer build`, not as an OCI-SIF",
-    )?;
+    let root = partition(ROLE_ROOT).ok_or(SifError::NoRootPartition)?;
     if number(root, FILE_SYSTEM_AT, 4) != FILE_SYSTEM_SQUASHFS {
-        return Err(format!(
-            "its file system is encrypted or not SquashFS; {REBUILD}"
-        ));
+        return Err(SifError::UnsupportedFileSystem);
     }
     let ours = std::env::consts::ARCH;
     let mut known = ARCHITECTURES.iter();
     if let Some((_, arch)) = known.find(|(code, _)| root[ARCH_AT..].starts_with(code))
         && *arch != ours
     {
-        return Err(format!(
-            "it is for {arch} and this agent is {ours}; require a matching `Arch`"
-        ));
+        return Err(SifError::WrongArchitecture {
+            image: arch,
+            agent: ours,
+        });
     }
     let start = number(root, OFFSET_AT, 8);
     let end = start.checked_add(number(root, SIZE_AT, 8));
-    Ok(start..end.filter(|end| *end <= len).ok_or_else(truncated)?)
+    Ok(start..end.filter(|end| *end <= len).ok_or(SifError::Truncated)?)
 }
 
 /// A little-endian number of `len` bytes.
@@ -104,7 +129,7 @@ mod tests {
     use super::*;
 
     /// Reads a SIF file with one partition of 100 bytes, after `change` to its descriptor.
-    fn read(change: impl FnOnce(&mut [u8])) -> Result<Range<u64>, String> {
+    fn read(change: impl FnOnce(&mut [u8])) -> Result<Range<u64>, SifError> {
         let mut bytes = vec![0; 868];
         bytes[MAGIC_AT..][..9].copy_from_slice(b"SIF_MAGIC");
         (bytes[DESCRIPTOR_COUNT_AT], bytes[DESCRIPTORS_AT]) = (1, 128);
@@ -133,7 +158,9 @@ mod tests {
             (USED_AT, &[0], "no root file system"),
             (ARCH_AT, b"11", "it is for s390x"),
         ] {
-            let error = read(|one| one[at..][..bytes.len()].copy_from_slice(bytes)).unwrap_err();
+            let error = read(|one| one[at..][..bytes.len()].copy_from_slice(bytes))
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(cause), "{error}");
         }
     }

@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -30,6 +30,50 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 /// Names in the program's working directory.
 const IMAGE: &str = "image";
 const ROOT: &str = "root";
+
+/// Why a SquashFS was not unpacked.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SquashfsError {
+    /// The program did not start.
+    #[error("{UNSQUASHFS} cannot be started: {0}; install squashfs-tools on the agent")]
+    Spawn(io::Error),
+    /// Reading the program's output or waiting for its exit failed.
+    #[error(transparent)]
+    Process(io::Error),
+    /// The program ran for too long.
+    #[error("unpacking it took more than an hour; build it again")]
+    TimedOut,
+    /// The program exited with an error.
+    #[error(
+        "{UNSQUASHFS} failed ({status}): {stderr}; check the file and the agent's free disk \
+         space"
+    )]
+    Failed {
+        /// Its exit status.
+        status: ExitStatus,
+        /// The start of its standard error.
+        stderr: String,
+    },
+    /// The image exceeds [`Limits::bytes`].
+    #[error(
+        "it unpacks to more than {max} bytes; raise the agent's --images-max, or use an unpacked \
+         directory"
+    )]
+    TooLarge {
+        /// The limit.
+        max: u64,
+    },
+    /// The image exceeds [`Limits::entries`].
+    #[error("it has more than {max} files; use an unpacked directory")]
+    TooManyFiles {
+        /// The limit.
+        max: u64,
+    },
+    /// The unpacked files cannot be moved into the store.
+    #[error("its files cannot be stored: {0}")]
+    Store(io::Error),
+}
 
 /// One image on its way to a directory.
 #[derive(Debug)]
@@ -69,37 +113,35 @@ impl Extraction {
     ///
     /// # Errors
     /// The cause and the fix, as a clause.
-    pub(crate) fn finish(self, target: &Path, limits: Limits) -> Result<u64, String> {
+    pub(crate) fn finish(self, target: &Path, limits: Limits) -> Result<u64, SquashfsError> {
         self.run(&["-lls"], |listing| check_size(listing, limits))?;
         self.run(&["-no-progress", "-no-xattrs", "-d", ROOT], |mut output| {
             let drained = io::copy(&mut output, &mut io::sink());
-            drained.map(drop).map_err(|error| error.to_string())
+            drained.map(drop).map_err(SquashfsError::Process)
         })?;
         let moved = fs::rename(self.directory.join(ROOT), target);
         let bytes = moved.and_then(|()| sanitize(target, self.id.map(|_| 0)));
-        bytes.map_err(|error| format!("its files cannot be stored: {error}"))
+        bytes.map_err(SquashfsError::Store)
     }
 
     /// Runs the program with these options while `read` consumes its output.
     fn run(
         &self,
         options: &[&str],
-        read: impl FnOnce(ChildStdout) -> Result<(), String> + Send,
-    ) -> Result<(), String> {
-        let mut child = self.spawn(options).map_err(|error| {
-            format!("{UNSQUASHFS} cannot be started: {error}; install squashfs-tools on the agent")
-        })?;
+        read: impl FnOnce(ChildStdout) -> Result<(), SquashfsError> + Send,
+    ) -> Result<(), SquashfsError> {
+        let mut child = self.spawn(options).map_err(SquashfsError::Spawn)?;
         let (output, (done, result)) = (child.stdout.take(), mpsc::channel());
         let consumed = std::thread::scope(|scope| {
             scope.spawn(move || done.send(output.map_or(Ok(()), read)));
-            let late = |_| Err("unpacking it took more than an hour; build it again".to_owned());
+            let late = |_| Err(SquashfsError::TimedOut);
             let consumed = result.recv_timeout(TIMEOUT).unwrap_or_else(late);
             if consumed.is_err() {
                 let _ = child.kill();
             }
             consumed
         });
-        let status = child.wait().map_err(|error| error.to_string())?;
+        let status = child.wait().map_err(SquashfsError::Process)?;
         consumed?;
         // 2 reports entries that it skipped, such as device files.
         if matches!(status.code(), Some(0 | 2)) {
@@ -108,10 +150,8 @@ impl Extraction {
         let mut errors = Vec::new();
         let _ = File::open(&self.errors).and_then(|file| file.take(400).read_to_end(&mut errors));
         let errors = String::from_utf8_lossy(&errors);
-        Err(format!(
-            "{UNSQUASHFS} failed ({status}): {}; check the file and the agent's free disk space",
-            errors.split_whitespace().collect::<Vec<_>>().join(" ")
-        ))
+        let stderr = errors.split_whitespace().collect::<Vec<_>>().join(" ");
+        Err(SquashfsError::Failed { status, stderr })
     }
 
     fn spawn(&self, options: &[&str]) -> io::Result<std::process::Child> {
@@ -135,10 +175,10 @@ impl Extraction {
 }
 
 /// Checks the limits against the lines `MODE OWNER SIZE …` of a listing, before anything is written.
-fn check_size(listing: impl Read, limits: Limits) -> Result<(), String> {
+fn check_size(listing: impl Read, limits: Limits) -> Result<(), SquashfsError> {
     let (mut bytes, mut n_entries) = (0_u64, 0);
     for line in BufReader::new(listing).split(b'\n') {
-        let line = line.map_err(|error| error.to_string())?;
+        let line = line.map_err(SquashfsError::Process)?;
         let line = String::from_utf8_lossy(&line);
         // From the right of the owner, whose names may contain spaces.
         let fields = line
@@ -153,20 +193,16 @@ fn check_size(listing: impl Read, limits: Limits) -> Result<(), String> {
             return Err(too_large(limits));
         }
         if n_entries > limits.entries {
-            return Err(format!(
-                "it has more than {} files; use an unpacked directory",
-                limits.entries
-            ));
+            return Err(SquashfsError::TooManyFiles {
+                max: limits.entries,
+            });
         }
     }
     Ok(())
 }
 
-pub(crate) fn too_large(limits: Limits) -> String {
-    format!(
-        "it unpacks to more than {} bytes; raise the agent's --images-max, or use an unpacked directory",
-        limits.bytes
-    )
+pub(crate) fn too_large(limits: Limits) -> SquashfsError {
+    SquashfsError::TooLarge { max: limits.bytes }
 }
 
 /// Gives a tree to `owner`, removes special files and setuid bits, and returns the size of its
@@ -209,8 +245,18 @@ mod tests {
                        -rw-r--r-- 7/domain users 60 2026-01-01 00:00 squashfs-root/a 5\n\
                        -rwxr-xr-x root/100 40 2026-01-01 00:00 squashfs-root/b\n";
         let check = |bytes, entries| check_size(listing.as_bytes(), Limits { bytes, entries });
-        assert_eq!(check(100, 3), Ok(()));
-        assert!(check(99, 3).unwrap_err().contains("--images-max"));
-        assert!(check(100, 2).unwrap_err().contains("more than 2 files"));
+        check(100, 3).unwrap();
+        assert!(
+            check(99, 3)
+                .unwrap_err()
+                .to_string()
+                .contains("--images-max")
+        );
+        assert!(
+            check(100, 2)
+                .unwrap_err()
+                .to_string()
+                .contains("more than 2 files")
+        );
     }
 }

@@ -2,15 +2,17 @@
 //! process with one thread may do that.
 
 use std::ffi::{OsStr, OsString};
+use std::fmt::Display;
 use std::fs::File;
 use std::io;
+use std::num::ParseIntError;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 
-use crate::layer::{self, Applied, Limits, Rights};
+use crate::layer::{self, Applied, LayerError, Limits, Rights};
 
 /// Who unpacks layers.
 #[derive(Debug, Clone)]
@@ -22,6 +24,45 @@ pub enum Unpacker {
     Program(Arc<[OsString]>),
 }
 
+/// Why an [`Unpacker`] is not ready, or did not unpack a layer.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum UnpackerError {
+    /// Unpacking failed in this process.
+    #[error(transparent)]
+    Layer(#[from] LayerError),
+    /// The unpacker program reported an error.
+    #[error("{message}")]
+    Reported {
+        /// The text that it sent.
+        message: String,
+    },
+    /// The command is empty.
+    #[error("no unpacker command is configured; this is a bug")]
+    NoCommand,
+    /// The program did not start.
+    #[error("cannot start the unpacker: {0}")]
+    Spawn(io::Error),
+    /// The program exited without a response.
+    #[error("the unpacker exited early ({status})")]
+    ExitedEarly {
+        /// Its exit status.
+        status: ExitStatus,
+    },
+    /// The program reported success without a layer.
+    #[error("nothing was unpacked; this is a bug")]
+    NothingUnpacked,
+    /// The program received too few arguments.
+    #[error("the arguments for unpacking it are incomplete; this is a bug")]
+    MissingArguments,
+    /// The program received a limit that is not a number.
+    #[error(transparent)]
+    InvalidLimit(ParseIntError),
+    /// The program cannot read its standard input.
+    #[error("cannot read the layer from standard input: {0}")]
+    Stdin(io::Error),
+}
+
 impl Unpacker {
     /// As [`layer::apply`]. Blocks.
     pub(crate) fn apply(
@@ -31,9 +72,17 @@ impl Unpacker {
         below: &[String],
         name: &str,
         limits: Limits,
-    ) -> Result<Applied, String> {
+    ) -> Result<Applied, UnpackerError> {
         let words = match self {
-            Self::Own => return layer::apply(archive, layers, below, name, (limits, Rights::Root)),
+            Self::Own => {
+                return Ok(layer::apply(
+                    archive,
+                    layers,
+                    below,
+                    name,
+                    (limits, Rights::Root),
+                )?);
+            }
             Self::Program(words) => words,
         };
         let mut arguments: Vec<OsString> = vec![
@@ -43,14 +92,14 @@ impl Unpacker {
         arguments.extend([layers.into(), name.into()]);
         arguments.extend(below.iter().map(OsString::from));
         let applied = ask(words, &arguments, Stdio::from(archive))?;
-        applied.ok_or_else(|| "nothing was unpacked; this is a bug".to_owned())
+        applied.ok_or(UnpackerError::NothingUnpacked)
     }
 
     /// Whether it could unpack a layer. Blocks.
     ///
     /// # Errors
     /// Why not, as a clause.
-    pub fn is_ready(&self) -> Result<(), String> {
+    pub fn is_ready(&self) -> Result<(), UnpackerError> {
         match self {
             Self::Own => Ok(()),
             Self::Program(words) => ask(words, &[], Stdio::null()).map(drop),
@@ -63,20 +112,20 @@ fn ask(
     words: &[OsString],
     arguments: &[OsString],
     input: Stdio,
-) -> Result<Option<Applied>, String> {
-    let (program, first) = words
-        .split_first()
-        .ok_or("no unpacker command is configured; this is a bug")?;
+) -> Result<Option<Applied>, UnpackerError> {
+    let (program, first) = words.split_first().ok_or(UnpackerError::NoCommand)?;
     let done = Command::new(program)
         .args(first)
         .args(arguments)
         .stdin(input)
         .stderr(Stdio::inherit())
         .output();
-    let done = done.map_err(|error| format!("cannot start the unpacker: {error}"))?;
-    let answer: Result<Option<Applied>, String> = serde_json::from_slice(&done.stdout)
-        .map_err(|_| format!("the unpacker exited early ({})", done.status))?;
-    answer
+    let done = done.map_err(UnpackerError::Spawn)?;
+    let answer: Result<Option<Applied>, String> =
+        serde_json::from_slice(&done.stdout).map_err(|_| UnpackerError::ExitedEarly {
+            status: done.status,
+        })?;
+    answer.map_err(|message| UnpackerError::Reported { message })
 }
 
 /// Unpacks the layer on standard input as the `arguments` say, if this process is `ready` to, and
@@ -84,14 +133,18 @@ fn ask(
 ///
 /// # Errors
 /// Nobody reads the answer.
-pub fn serve(ready: Result<(), String>, arguments: &[OsString]) -> io::Result<()> {
-    let applied = ready.and_then(|()| match arguments {
+pub fn serve(ready: Result<(), impl Display>, arguments: &[OsString]) -> io::Result<()> {
+    let apply = || match arguments {
         [] => Ok(None),
         [bytes, entries, layers, name, below @ ..] => {
             serve_one((bytes, entries), layers, name, below).map(Some)
         }
-        _ => Err("the arguments for unpacking it are incomplete; this is a bug".to_owned()),
-    });
+        _ => Err(UnpackerError::MissingArguments),
+    };
+    let applied = match ready {
+        Ok(()) => apply().map_err(|error| error.to_string()),
+        Err(error) => Err(error.to_string()),
+    };
     serde_json::to_writer(io::stdout().lock(), &applied).map_err(io::Error::from)
 }
 
@@ -100,18 +153,21 @@ fn serve_one(
     layers: &OsStr,
     name: &OsStr,
     below: &[OsString],
-) -> Result<Applied, String> {
+) -> Result<Applied, UnpackerError> {
     let text = |word: &OsStr| String::from_utf8_lossy(word.as_bytes()).into_owned();
-    let number = |word: &OsStr| text(word).parse::<u64>().map_err(|error| error.to_string());
+    let number = |word: &OsStr| {
+        text(word)
+            .parse::<u64>()
+            .map_err(UnpackerError::InvalidLimit)
+    };
     let limits = Limits {
         bytes: number(bytes)?,
         entries: number(entries)?,
     };
     let archive = io::stdin().as_fd().try_clone_to_owned();
-    let archive = File::from(
-        archive.map_err(|error| format!("cannot read the layer from standard input: {error}"))?,
-    );
+    let archive = File::from(archive.map_err(UnpackerError::Stdin)?);
     let below: Vec<String> = below.iter().map(|word| text(word)).collect();
     let rights = (limits, Rights::User);
-    layer::apply(archive, Path::new(layers), &below, &text(name), rights)
+    let applied = layer::apply(archive, Path::new(layers), &below, &text(name), rights);
+    Ok(applied?)
 }

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderValue, Request, Response, header};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use http_body_util::combinators::BoxBody;
 use percent_encoding::{CONTROLS, percent_decode_str, percent_encode};
@@ -22,13 +22,77 @@ const REDIRECTS_MAX: usize = 20;
 const USER_AGENT: &str = concat!("allotment/", env!("CARGO_PKG_VERSION"));
 
 /// A streamed response body.
-pub type Body = BoxBody<Bytes, String>;
+pub type Body = BoxBody<Bytes, WebTransportError>;
+
+/// An error of the function that was passed to [`Web::new`], or of a [`Body`] that it returned.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct WebTransportError(Box<dyn std::error::Error + Send + Sync>);
+
+impl WebTransportError {
+    /// Wraps the transport's own error.
+    pub fn new(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self(error.into())
+    }
+}
+
+/// Why a request got no response.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum WebRequestError {
+    /// The URL cannot be parsed.
+    #[error("the URL is invalid: {0}")]
+    InvalidUrl(url::ParseError),
+    /// The URL is not a valid HTTP request target.
+    #[error("the URL is invalid: {0}")]
+    InvalidUri(http::Error),
+    /// The transport failed.
+    #[error(transparent)]
+    Transport(#[from] WebTransportError),
+    /// The response's headers did not arrive in time.
+    #[error("the server did not respond within {timeout:?}")]
+    TimedOut {
+        /// The limit.
+        timeout: Duration,
+    },
+    /// A redirect cannot be followed.
+    #[error("the server redirected ({status}) to {location:?}, {error}")]
+    Redirect {
+        /// The response's status.
+        status: StatusCode,
+        /// Its `Location` header.
+        location: String,
+        /// The cause.
+        error: WebRedirectError,
+    },
+    /// The redirects do not end.
+    #[error("the server redirected more than {REDIRECTS_MAX} times")]
+    TooManyRedirects,
+}
+
+/// Why a redirect is not followed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WebRedirectError {
+    /// The `Location` header is missing or empty.
+    #[error("which is empty")]
+    Empty,
+    /// The target cannot be parsed.
+    #[error("which is not a URL: {0}")]
+    InvalidUrl(url::ParseError),
+    /// It leads from HTTPS to HTTP.
+    #[error("which is not encrypted")]
+    Unencrypted,
+    /// The target is neither HTTP nor HTTPS.
+    #[error("and only http:// and https:// are followed")]
+    UnsupportedScheme,
+}
 
 /// Sends HTTP requests; cheap to clone.
 #[derive(Clone)]
 pub struct Web(Arc<Transport>);
 
-type Transport = dyn Fn(Request<Full<Bytes>>) -> BoxFuture<'static, Result<Response<Body>, String>>
+type Transport = dyn Fn(Request<Full<Bytes>>) -> BoxFuture<'static, Result<Response<Body>, WebTransportError>>
     + Send
     + Sync;
 
@@ -41,7 +105,9 @@ impl fmt::Debug for Web {
 impl Web {
     /// A client over a function that sends one request and follows no redirect.
     pub fn new(
-        send: impl Fn(Request<Full<Bytes>>) -> BoxFuture<'static, Result<Response<Body>, String>>
+        send: impl Fn(
+            Request<Full<Bytes>>,
+        ) -> BoxFuture<'static, Result<Response<Body>, WebTransportError>>
         + Send
         + Sync
         + 'static,
@@ -61,8 +127,8 @@ impl Web {
         url: &str,
         headers: &HeaderMap,
         timeout: Duration,
-    ) -> Result<Response<Body>, String> {
-        let first = Url::parse(url).map_err(|error| format!("the URL is invalid: {error}"))?;
+    ) -> Result<Response<Body>, WebRequestError> {
+        let first = Url::parse(url).map_err(WebRequestError::InvalidUrl)?;
         let mut url = first.clone();
         for _ in 0..=REDIRECTS_MAX {
             let mut request = request_to(&url, headers)?;
@@ -79,14 +145,13 @@ impl Web {
             }
             let to = response.headers().get(header::LOCATION);
             let to = to.map(HeaderValue::as_bytes).unwrap_or_default();
-            url = redirected(&url, to).map_err(|why| {
-                let to = String::from_utf8_lossy(to);
-                format!("the server redirected ({status}) to {to:?}, {why}")
+            url = redirected(&url, to).map_err(|error| WebRequestError::Redirect {
+                status,
+                location: String::from_utf8_lossy(to).into_owned(),
+                error,
             })?;
         }
-        Err(format!(
-            "the server redirected more than {REDIRECTS_MAX} times"
-        ))
+        Err(WebRequestError::TooManyRedirects)
     }
 
     /// Sends one request and follows no redirect.
@@ -94,13 +159,13 @@ impl Web {
         &self,
         mut request: Request<Full<Bytes>>,
         timeout: Duration,
-    ) -> Result<Response<Body>, String> {
+    ) -> Result<Response<Body>, WebRequestError> {
         let headers = request.headers_mut();
         headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
         let anything = HeaderValue::from_static("*/*");
         headers.entry(header::ACCEPT).or_insert(anything);
         let response = tokio::time::timeout(timeout, (self.0)(request)).await;
-        response.map_err(|_| format!("the server did not respond within {timeout:?}"))?
+        Ok(response.map_err(|_| WebRequestError::TimedOut { timeout })??)
     }
 }
 
@@ -118,26 +183,26 @@ pub fn login_in(url: &Url) -> Option<HeaderValue> {
 }
 
 /// A GET request without the URL's user, password and fragment.
-fn request_to(url: &Url, headers: &HeaderMap) -> Result<Request<Full<Bytes>>, String> {
+fn request_to(url: &Url, headers: &HeaderMap) -> Result<Request<Full<Bytes>>, WebRequestError> {
     use url::Position::{AfterQuery, BeforeHost};
     let uri = format!("{}://{}", url.scheme(), &url[BeforeHost..AfterQuery]);
     let request = Request::get(uri).body(Full::default());
-    let mut request = request.map_err(|error| format!("the URL is invalid: {error}"))?;
+    let mut request = request.map_err(WebRequestError::InvalidUri)?;
     request.headers_mut().clone_from(headers);
     Ok(request)
 }
 
 /// The target of a redirect with the `Location` header `to`.
-fn redirected(from: &Url, to: &[u8]) -> Result<Url, String> {
+fn redirected(from: &Url, to: &[u8]) -> Result<Url, WebRedirectError> {
     if to.trim_ascii().is_empty() {
-        return Err("which is empty".to_owned());
+        return Err(WebRedirectError::Empty);
     }
     let to = from.join(&percent_encode(to, CONTROLS).to_string());
-    let to = to.map_err(|error| format!("which is not a URL: {error}"))?;
+    let to = to.map_err(WebRedirectError::InvalidUrl)?;
     match (from.scheme(), to.scheme()) {
         (_, "https") | ("http", "http") => Ok(to),
-        (_, "http") => Err("which is not encrypted".to_owned()),
-        _ => Err("and only http:// and https:// are followed".to_owned()),
+        (_, "http") => Err(WebRedirectError::Unencrypted),
+        _ => Err(WebRedirectError::UnsupportedScheme),
     }
 }
 
@@ -154,7 +219,7 @@ mod tests {
         url: &str,
         token: Option<&'static str>,
         locations: &[&'static str],
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<String>, WebRequestError> {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let (log, locations) = (Arc::clone(&seen), locations.to_vec());
         let web = Web::new(move |request| {
@@ -209,7 +274,10 @@ mod tests {
             (&[""], "empty"),
             (&["/x"; 21], "more than 20 times"),
         ] {
-            let error = follow("https://a/x", None, locations).await.unwrap_err();
+            let error = follow("https://a/x", None, locations)
+                .await
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(why), "{error}");
         }
     }

@@ -10,6 +10,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 use nix::errno::Errno;
 
+use crate::error::HostPortError;
 use crate::kernel;
 use crate::ports::{Bound, Purpose, take};
 use crate::request::PortMapping;
@@ -31,7 +32,7 @@ impl PortProxies {
     ///
     /// # Errors
     /// A sentence that says who has one already.
-    pub fn take(ports: &[PortMapping]) -> Result<Self, String> {
+    pub fn take(ports: &[PortMapping]) -> Result<Self, HostPortError> {
         let taken = ports.iter().map(|port| Ok((take(*port)?, *port)));
         taken.collect::<Result<_, _>>().map(Self)
     }

@@ -5,8 +5,11 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::{Instant, timeout_at};
+
 use crate::books::{Books, By, Refusal};
 use crate::cni::Attachment;
+use crate::error::{ContainerNetworkError, HostPortError};
 use crate::kernel::{self, Link};
 use crate::networks::{Agent, blocking, lock};
 use crate::ports::{Bound, Purpose};
@@ -20,7 +23,10 @@ const NAMES: u16 = 53;
 
 impl Agent {
     /// Gives a container an address of the agent's own range.
-    pub(crate) async fn bridge(self: &Arc<Self>, request: &Request) -> Result<Attached, String> {
+    pub(crate) async fn bridge(
+        self: &Arc<Self>,
+        request: &Request,
+    ) -> Result<Attached, ContainerNetworkError> {
         let container = request.container.as_str();
         let subnet = self.range().await?;
         let assign = |books: &mut Books| {
@@ -44,7 +50,7 @@ impl Agent {
                 let closed = self
                     .with_cluster(|cluster, agent| cluster.close(agent))
                     .await;
-                closed.ok_or("closing the container to other teams was aborted")??;
+                closed.ok_or(ContainerNetworkError::CloseAborted)??;
             }
             let connect = async {
                 let spare = lock(&self.spares).take(address);
@@ -76,7 +82,7 @@ impl Agent {
         self: &Arc<Self>,
         request: &Request,
         network: &str,
-    ) -> Result<Attached, String> {
+    ) -> Result<Attached, ContainerNetworkError> {
         let container = request.container.as_str();
         let config = self.brought().take(network)?;
         let folders = &self.settings.cni_plugin_dirs;
@@ -134,28 +140,27 @@ impl Agent {
     async fn reserve<T>(
         &self,
         mut reserve: impl FnMut(&mut Books) -> Result<T, Refusal>,
-    ) -> Result<T, String> {
+    ) -> Result<T, ContainerNetworkError> {
         const PATIENCE: Duration = Duration::from_secs(2);
-        let mut refusal = String::new();
-        let reserved = async {
-            loop {
-                let given_back = self.given_back.notified();
-                match reserve(&mut lock(&self.books)) {
-                    Err(Refusal::Taken(why)) => refusal = why,
-                    reserved => return reserved.map_err(String::from),
-                }
-                given_back.await;
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let given_back = self.given_back.notified();
+            let conflict = match reserve(&mut lock(&self.books)) {
+                Ok(reserved) => return Ok(reserved),
+                Err(Refusal::Wrong(error)) => return Err(error.into()),
+                Err(Refusal::Taken(conflict)) => conflict,
+            };
+            if timeout_at(deadline, given_back).await.is_err() {
+                return Err(conflict.into());
             }
-        };
-        let reserved = tokio::time::timeout(PATIENCE, reserved).await;
-        reserved.unwrap_or(Err(refusal))
+        }
     }
 
     async fn or_undo(
         self: &Arc<Self>,
         container: &str,
-        made: Result<Attached, String>,
-    ) -> Result<Attached, String> {
+        made: Result<Attached, ContainerNetworkError>,
+    ) -> Result<Attached, ContainerNetworkError> {
         if made.is_err() {
             self.detach(container).await;
         }
@@ -163,16 +168,14 @@ impl Agent {
     }
 
     /// Writes down what the books have of a container.
-    fn note(&self, container: &str) -> Result<(), String> {
+    fn note(&self, container: &str) -> Result<(), ContainerNetworkError> {
         let record = lock(&self.books).get(container).cloned();
-        record.map_or(Ok(()), |record| self.store.write(container, &record))
+        Ok(record.map_or(Ok(()), |record| self.store.write(container, &record))?)
     }
 
-    fn remember(&self, container: &str, namespace: &OwnedFd) -> Result<(), String> {
+    fn remember(&self, container: &str, namespace: &OwnedFd) -> Result<(), ContainerNetworkError> {
         let kept = namespace.try_clone();
-        let kept = kept.map_err(|error| {
-            format!("cannot duplicate the network namespace's file descriptor: {error}")
-        })?;
+        let kept = kept.map_err(ContainerNetworkError::DuplicateNamespace)?;
         lock(&self.namespaces).insert(container.to_owned(), kept);
         Ok(())
     }
@@ -237,7 +240,7 @@ impl Agent {
     }
 }
 
-fn bind(ports: &[PortMapping]) -> Result<Vec<(PortMapping, Bound)>, String> {
+fn bind(ports: &[PortMapping]) -> Result<Vec<(PortMapping, Bound)>, HostPortError> {
     let bind = |port: &PortMapping| Ok((*port, Bound::publish(*port)?));
     ports.iter().map(bind).collect()
 }

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 
 use crate::cni::Attachment;
+use crate::error::{AttachConflictError, AttachRequestError};
 use crate::request::{PortMapping, Scope};
 use crate::subnet::Subnet;
 
@@ -67,17 +68,9 @@ pub(crate) struct Published {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Refusal {
     /// The request itself is wrong.
-    Wrong(String),
+    Wrong(AttachRequestError),
     /// Another container has it, which may be about to give it back.
-    Taken(String),
-}
-
-impl From<Refusal> for String {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
-            Refusal::Wrong(why) | Refusal::Taken(why) => why,
-        }
-    }
+    Taken(AttachConflictError),
 }
 
 /// All containers of one agent that have a network of their own.
@@ -90,7 +83,7 @@ pub(crate) struct Books {
 }
 
 /// The first place of a range is its name, the second the gateway's, and the last reaches all.
-const PLACES: std::ops::RangeInclusive<u8> = 2..=254;
+pub(crate) const PLACES: std::ops::RangeInclusive<u8> = 2..=254;
 
 impl Books {
     pub(crate) fn new(containers: BTreeMap<String, Record>, next: u8) -> Self {
@@ -117,28 +110,25 @@ impl Books {
     /// Whether `container` may have these ports of the machine, as far as containers go.
     pub(crate) fn check(&self, container: &str, ports: &[PortMapping]) -> Result<(), Refusal> {
         if self.containers.contains_key(container) {
-            let why = format!("container {container} already has a network");
-            return Err(Refusal::Wrong(why));
+            let container = container.to_owned();
+            return Err(Refusal::Wrong(AttachRequestError::AlreadyAttached {
+                container,
+            }));
         }
         for (n, port) in ports.iter().enumerate() {
             if port.host_port == 0 || port.container_port == 0 {
-                return Err(Refusal::Wrong(
-                    "port 0 is not a valid port; specify both the host port and the container \
-                     port"
-                        .to_owned(),
-                ));
+                return Err(Refusal::Wrong(AttachRequestError::PortZero));
             }
             if ports[..n].iter().any(|other| other.overlaps(port)) {
-                return Err(Refusal::Wrong(format!(
-                    "host port {port} is requested twice; publish one of them on another host \
-                     port"
-                )));
+                return Err(Refusal::Wrong(AttachRequestError::DuplicatePort {
+                    port: *port,
+                }));
             }
             if let Some(holder) = self.holder(port) {
-                return Err(Refusal::Taken(format!(
-                    "host port {port} is already mapped to container {holder}; use another port, \
-                     or stop that container first"
-                )));
+                return Err(Refusal::Taken(AttachConflictError::PortMapped {
+                    port: *port,
+                    holder: holder.to_owned(),
+                }));
             }
         }
         Ok(())
@@ -167,11 +157,9 @@ impl Books {
         let start = self.next.max(*PLACES.start());
         let mut places = (start..=*PLACES.end()).chain(*PLACES.start()..start);
         let Some(place) = places.find(|place| !taken(*place)) else {
-            return Err(Refusal::Taken(format!(
-                "all {} addresses of {subnet} are assigned to containers; wait for one to exit, \
-                 or use another machine or the host's network",
-                PLACES.count()
-            )));
+            return Err(Refusal::Taken(AttachConflictError::AddressesExhausted {
+                subnet,
+            }));
         };
         self.next = place.saturating_add(1);
         let address = subnet.at(u32::from(place));
@@ -269,7 +257,10 @@ mod tests {
             let name = n.to_string();
             books.assign(&name, &[], subnet()).unwrap();
         }
-        let refusal = String::from(books.assign("late", &[], subnet()).unwrap_err());
+        let Err(Refusal::Taken(refusal)) = books.assign("late", &[], subnet()) else {
+            panic!("the subnet is full")
+        };
+        let refusal = refusal.to_string();
         assert!(
             refusal.starts_with("all 253 addresses of 10.213.7.0/24"),
             "{refusal}"
@@ -285,6 +276,7 @@ mod tests {
         let Err(Refusal::Taken(refusal)) = books.check("other", &[port(8080)]) else {
             panic!("it may be given back")
         };
+        let refusal = refusal.to_string();
         assert!(refusal.contains("8080/tcp") && refusal.contains("web"));
         let udp = PortMapping {
             protocol: Protocol::Udp,

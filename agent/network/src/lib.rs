@@ -3,6 +3,7 @@
 //! Decisions, without the doing:
 //! - [`subnet`]: ranges of addresses, and which one an agent takes.
 //! - `books`: who has which address and which ports.
+//! - [`error`]: why an operation failed.
 //! - `names`: whose links and rules are whose.
 //!
 //! What is done:
@@ -23,6 +24,7 @@ mod books;
 mod cluster;
 mod cni;
 mod detach;
+pub mod error;
 mod forwarding;
 mod kernel;
 mod names;
@@ -38,6 +40,7 @@ pub mod subnet;
 mod table;
 
 pub use cluster::standby_main;
+pub use error::{ContainerNetworkError, HostPortError};
 pub use kernel::firewall_advice;
 pub use networks::Networks;
 pub use request::{

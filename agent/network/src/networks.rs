@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use allotment_proto::allot::{NetworkReport, NetworkUpdate};
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, OnceCell, watch};
-use tokio::task::JoinError;
 use tracing::info;
 
 use crate::books::Books;
 use crate::cluster::Cluster;
 use crate::cni;
+use crate::error::ContainerNetworkError;
 use crate::kernel::{self, Netfilter};
 use crate::names::Names;
 use crate::ports::Served;
@@ -65,13 +65,12 @@ impl Networks {
     pub fn open(
         settings: Settings,
         live: &BTreeSet<String>,
-    ) -> BoxFuture<'_, Result<Self, String>> {
+    ) -> BoxFuture<'_, Result<Self, ContainerNetworkError>> {
         Box::pin(async move {
             if settings.pool.length() > 24 {
-                return Err(format!(
-                    "{} is too small for an agent's containers; give it a range of /24 or more",
-                    settings.pool
-                ));
+                return Err(ContainerNetworkError::PoolTooSmall {
+                    pool: settings.pool,
+                });
             }
             let store = Store::open(&settings.folder)?;
             let records = store.records()?;
@@ -110,34 +109,30 @@ impl Networks {
     ///
     /// # Errors
     /// A sentence that names what is in the way; nothing is left behind then.
-    pub fn attach(&self, request: Request) -> BoxFuture<'_, Result<Attached, String>> {
+    pub fn attach(
+        &self,
+        request: Request,
+    ) -> BoxFuture<'_, Result<Attached, ContainerNetworkError>> {
         Box::pin(async move {
             if !is_id(&request.container) {
-                return Err(format!(
-                    "{:?} is not a valid container name",
-                    request.container
-                ));
+                return Err(ContainerNetworkError::InvalidContainerName {
+                    container: request.container,
+                });
             }
             if request.scope.closed_for.is_some() {
                 if self.agent.cluster.is_none() {
-                    return Err(
-                        "cannot close the container to other teams on an agent that runs with \
-                                --no-cluster-network; use another agent"
-                            .to_owned(),
-                    );
+                    return Err(ContainerNetworkError::ClosedWithoutCluster);
                 }
                 if let Network::Named(name) = &request.network {
-                    return Err(format!(
-                        "cannot close a container on the CNI network {name} to other teams; use the \
-                         bridge network"
-                    ));
+                    return Err(ContainerNetworkError::ClosedOnCniNetwork {
+                        network: name.clone(),
+                    });
                 }
             }
             match &request.network {
-                Network::None if !request.ports.is_empty() => Err(
-                    "a container without a network has no ports to publish; use the bridge network"
-                        .to_owned(),
-                ),
+                Network::None if !request.ports.is_empty() => {
+                    Err(ContainerNetworkError::PortsWithoutNetwork)
+                }
                 Network::None => Ok(Attached {
                     namespace: kernel::isolate(None).await?,
                     addresses: Vec::new(),
@@ -161,7 +156,7 @@ impl Networks {
         &'a self,
         request: &'a Request,
         namespace: Option<OwnedFd>,
-    ) -> BoxFuture<'a, Result<Option<Attached>, String>> {
+    ) -> BoxFuture<'a, Result<Option<Attached>, ContainerNetworkError>> {
         Box::pin(async move { self.agent.reattach(request, namespace).await })
     }
 
@@ -228,7 +223,7 @@ impl Agent {
         folder.map(cni::Folder::read).unwrap_or_default()
     }
 
-    pub(crate) async fn range(self: &Arc<Self>) -> Result<Subnet, String> {
+    pub(crate) async fn range(self: &Arc<Self>) -> Result<Subnet, ContainerNetworkError> {
         if let Some(subnet) = self.range.get() {
             return Ok(*subnet);
         }
@@ -246,10 +241,11 @@ impl Agent {
             };
             agent.range.get_or_try_init(make).await.copied()
         });
-        make.await.unwrap_or_else(|error| Err(given_up(&error)))
+        make.await
+            .unwrap_or_else(|error| Err(ContainerNetworkError::Aborted(error)))
     }
 
-    fn make_range(self: &Arc<Self>) -> Result<Subnet, String> {
+    fn make_range(self: &Arc<Self>) -> Result<Subnet, ContainerNetworkError> {
         let assigned = self.cluster.as_ref().and_then(Cluster::assigned);
         let kept = assigned.or_else(|| self.store.subnet());
         let start = start_of_search(self.store.folder());
@@ -277,14 +273,10 @@ fn start_of_search(folder: &std::path::Path) -> u32 {
 
 /// Runs what waits for the kernel where it holds nobody up.
 pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+    work: impl FnOnce() -> Result<T, ContainerNetworkError> + Send + 'static,
+) -> Result<T, ContainerNetworkError> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|error| Err(given_up(&error)))
-}
-
-fn given_up(error: &JoinError) -> String {
-    format!("the network operation was aborted: {error}")
+    done.unwrap_or_else(|error| Err(ContainerNetworkError::Aborted(error)))
 }
 
 /// What is guarded is whole between any two statements, so a panic elsewhere does not spoil it.

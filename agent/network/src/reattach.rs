@@ -4,6 +4,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use crate::books::By;
+use crate::error::ContainerNetworkError;
 use crate::kernel::{self, Link};
 use crate::networks::{Agent, lock};
 use crate::request::{Attached, Dns, Request};
@@ -14,7 +15,7 @@ impl Agent {
         self: &Arc<Self>,
         request: &Request,
         namespace: Option<OwnedFd>,
-    ) -> Result<Option<Attached>, String> {
+    ) -> Result<Option<Attached>, ContainerNetworkError> {
         let container = request.container.as_str();
         let record = lock(&self.books).get(container).cloned();
         let attached = match (record.map(|record| record.by), namespace) {

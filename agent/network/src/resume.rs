@@ -7,6 +7,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use crate::books::{By, Record};
+use crate::error::{ContainerNetworkError, HostPortError};
 use crate::kernel::{self, Rules};
 use crate::networks::{Agent, blocking, lock};
 use crate::ports::Bound;
@@ -89,7 +90,7 @@ impl Agent {
         own.chain(links).collect()
     }
 
-    fn remove_leftovers(&self, wanted: &BTreeSet<String>) -> Result<(), String> {
+    fn remove_leftovers(&self, wanted: &BTreeSet<String>) -> Result<(), ContainerNetworkError> {
         if wanted.is_empty() && self.store.subnet().is_some() {
             // Most often there is none.
             let mut firewall = lock(&self.firewall);
@@ -123,7 +124,7 @@ impl Agent {
             if let Some(cluster) = &agent.cluster {
                 cluster.activate(&agent, Some(subnet));
             }
-            held
+            Ok(held?)
         });
         if let Err(why) = held.await {
             warn!(%why, "containers may have lost outbound connectivity");
@@ -148,7 +149,7 @@ impl Agent {
 }
 
 /// An agent that was just killed may still hold its sockets.
-async fn bind_again(port: PortMapping) -> Result<Bound, String> {
+async fn bind_again(port: PortMapping) -> Result<Bound, HostPortError> {
     const TRIES: usize = 10;
     const PAUSE: Duration = Duration::from_millis(20);
     for _ in 1..TRIES {

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use tracing::warn;
 
 use crate::books::{By, Record};
+use crate::error::NetworkStoreError;
 use crate::subnet::Subnet;
 
 #[derive(Debug)]
@@ -21,16 +22,14 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    pub(crate) fn open(folder: &Path) -> Result<Self, String> {
+    pub(crate) fn open(folder: &Path) -> Result<Self, NetworkStoreError> {
         let containers = folder.join("containers");
         let made = fs::create_dir_all(&containers)
             .and_then(|()| fs::set_permissions(folder, fs::Permissions::from_mode(0o700)))
             .and_then(|()| folder.canonicalize());
-        let folder = made.map_err(|error| {
-            format!(
-                "cannot use the directory {} for network state: {error}",
-                folder.display()
-            )
+        let folder = made.map_err(|error| NetworkStoreError::Open {
+            path: folder.to_owned(),
+            error,
         })?;
         Ok(Self { folder })
     }
@@ -41,9 +40,12 @@ impl Store {
     }
 
     /// All containers that were written down and not removed.
-    pub(crate) fn records(&self) -> Result<BTreeMap<String, Record>, String> {
+    pub(crate) fn records(&self) -> Result<BTreeMap<String, Record>, NetworkStoreError> {
         let folder = self.folder.join("containers");
-        let said = |error| format!("cannot read the directory {}: {error}", folder.display());
+        let said = |error| NetworkStoreError::Read {
+            path: folder.clone(),
+            error,
+        };
         let mut records = BTreeMap::new();
         for entry in fs::read_dir(&folder).map_err(said)? {
             let entry = entry.map_err(said)?;
@@ -72,7 +74,7 @@ impl Store {
         entries.flatten().filter_map(read).collect()
     }
 
-    pub(crate) fn write(&self, container: &str, record: &Record) -> Result<(), String> {
+    pub(crate) fn write(&self, container: &str, record: &Record) -> Result<(), NetworkStoreError> {
         let file = self.file(container);
         let draft = self.file(&format!(".{container}"));
         let write = || {
@@ -88,7 +90,7 @@ impl Store {
             }
             Ok(())
         };
-        write().map_err(|error: io::Error| format!("cannot write {}: {error}", file.display()))
+        write().map_err(|error: io::Error| NetworkStoreError::Write { path: file, error })
     }
 
     pub(crate) fn remove(&self, container: &str) {
@@ -110,10 +112,10 @@ impl Store {
         text.trim().parse().ok()
     }
 
-    pub(crate) fn write_subnet(&self, subnet: Subnet) -> Result<(), String> {
+    pub(crate) fn write_subnet(&self, subnet: Subnet) -> Result<(), NetworkStoreError> {
         let file = self.folder.join("subnet");
         let written = fs::write(&file, format!("{subnet}\n"));
-        written.map_err(|error| format!("cannot write {}: {error}", file.display()))
+        written.map_err(|error| NetworkStoreError::Write { path: file, error })
     }
 
     /// The network namespace and boot in which an agent enabled IP forwarding.

@@ -73,19 +73,43 @@ impl fmt::Display for Subnet {
     }
 }
 
-impl FromStr for Subnet {
-    type Err = String;
+/// Why a text is not a [`Subnet`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SubnetParseError {
+    /// The text is not an IPv4 address with a prefix length.
+    #[error("{text:?} is not a valid CIDR range, such as 10.213.0.0/16")]
+    NotCidr {
+        /// The rejected text.
+        text: String,
+    },
+    /// The address is not the first of its range.
+    #[error("{text} has host bits set; use {subnet}")]
+    HostBitsSet {
+        /// The rejected text.
+        text: String,
+        /// The range that contains the address.
+        subnet: Subnet,
+    },
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Subnet {
+    type Err = SubnetParseError;
+
+    fn from_str(text: &str) -> Result<Self, SubnetParseError> {
         let parts = text.split_once('/').and_then(|(address, length)| {
             let length = length.parse().ok().filter(|length| *length <= 32)?;
             Some((address.parse::<Ipv4Addr>().ok()?, length))
         });
-        let (address, length) = parts
-            .ok_or_else(|| format!("{text:?} is not a valid CIDR range, such as 10.213.0.0/16"))?;
+        let (address, length) = parts.ok_or_else(|| SubnetParseError::NotCidr {
+            text: text.to_owned(),
+        })?;
         let subnet = Self::around(address, length);
         if subnet.at(0) != address {
-            return Err(format!("{text} has host bits set; use {subnet}"));
+            return Err(SubnetParseError::HostBitsSet {
+                text: text.to_owned(),
+                subnet,
+            });
         }
         Ok(subnet)
     }
@@ -107,7 +131,7 @@ mod tests {
         for wrong in ["10.213.0.0", "10.213.0.0/33", "x/8", "/", "::/8"] {
             assert!(wrong.parse::<Subnet>().is_err(), "{wrong}");
         }
-        let middle = "10.213.7.1/24".parse::<Subnet>().unwrap_err();
+        let middle = "10.213.7.1/24".parse::<Subnet>().unwrap_err().to_string();
         assert!(middle.contains("10.213.7.0/24"), "{middle}");
     }
 

@@ -312,9 +312,7 @@ impl Session<'_> {
         else {
             return Ok(());
         };
-        let zip = tokio::task::spawn_blocking(move || code::pack(&parts))
-            .await?
-            .map_err(|why| anyhow!(why))?;
+        let zip = tokio::task::spawn_blocking(move || code::pack(&parts)).await??;
         ensure!(
             archive::hash(&zip) == hash,
             "its code has changed since the plan was made; apply again"

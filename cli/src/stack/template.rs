@@ -120,7 +120,7 @@ fn pair<'a>(flag: &str, text: &'a str) -> Result<(&'a str, &'a str), Failure> {
 
 impl Args {
     pub(super) fn text(&self) -> Result<String, Failure> {
-        code::read_text(&self.file, TEXT_LEN_MAX).map_err(Failure::Usage)
+        code::read_text(&self.file, TEXT_LEN_MAX).map_err(|error| Failure::Usage(error.to_string()))
     }
 
     fn directory(&self) -> PathBuf {
@@ -152,7 +152,8 @@ impl Args {
     fn settings(&self, stack: StackName, is_secured: bool) -> Result<Settings, Failure> {
         let mut inputs = Inputs::default();
         if let Some(file) = &self.inputs {
-            let text = code::read_text(file, TEXT_LEN_MAX).map_err(Failure::Usage)?;
+            let text = code::read_text(file, TEXT_LEN_MAX)
+                .map_err(|error| Failure::Usage(error.to_string()))?;
             inputs
                 .read(&text)
                 .map_err(|why| Failure::Usage(format!("{}, {why}", file.display())))?;

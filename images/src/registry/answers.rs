@@ -72,21 +72,29 @@ pub(super) struct Token {
     pub(super) lives: Option<Duration>,
 }
 
+/// Why a token server's response is unusable.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TokenResponseError {
+    #[error("its token server returned no token: {0}")]
+    InvalidJson(serde_json::Error),
+    #[error("its token server returned no token")]
+    NoToken,
+}
+
 impl Token {
     /// # Errors
     /// It is no answer of a token server.
-    pub(super) fn read(text: &[u8]) -> Result<Self, String> {
+    pub(super) fn read(text: &[u8]) -> Result<Self, TokenResponseError> {
         #[derive(Deserialize)]
         struct Given {
             token: Option<String>,
             access_token: Option<String>,
             expires_in: Option<u64>,
         }
-        let given: Given = serde_json::from_slice(text)
-            .map_err(|error| format!("its token server returned no token: {error}"))?;
+        let given: Given = serde_json::from_slice(text).map_err(TokenResponseError::InvalidJson)?;
         let value = given.token.or(given.access_token);
         Ok(Self {
-            value: value.ok_or("its token server returned no token")?,
+            value: value.ok_or(TokenResponseError::NoToken)?,
             lives: given.expires_in.map(Duration::from_secs),
         })
     }

@@ -1,6 +1,6 @@
 //! The options `volume`, `tmpfs` and `mount`.
 
-use super::{RunOptions, flag, is_word, size};
+use super::{RunOptionError, RunOptions, flag, is_word, size};
 
 /// The value of `volume`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,22 +27,22 @@ pub enum VolumeSource {
 }
 
 impl std::str::FromStr for Volume {
-    type Err = String;
+    type Err = RunOptionError;
 
     /// Reads `[SOURCE:]PATH[:OPTIONS]`.
-    fn from_str(value: &str) -> Result<Self, String> {
+    fn from_str(value: &str) -> Result<Self, RunOptionError> {
         let parts: Vec<&str> = value.split(':').collect();
         match parts[..] {
             [path] => Self::new(None, path, ""),
             [source, path] => Self::new(Some(source), path, ""),
             [source, path, options] => Self::new(Some(source), path, options),
-            _ => Err("write SOURCE:PATH or SOURCE:PATH:ro".to_owned()),
+            _ => Err(RunOptionError::InvalidVolume),
         }
     }
 }
 
 impl Volume {
-    fn new(source: Option<&str>, path: &str, options: &str) -> Result<Self, String> {
+    fn new(source: Option<&str>, path: &str, options: &str) -> Result<Self, RunOptionError> {
         let source = source.map_or(Ok(VolumeSource::Anonymous), volume_source)?;
         let mut volume = Self {
             populate: !matches!(source, VolumeSource::Host(_)),
@@ -58,9 +58,9 @@ impl Volume {
                 "" | "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" | "private"
                 | "rprivate" | "slave" | "rslave" => {}
                 _ => {
-                    return Err(format!(
-                        "the mount option {option:?} is not supported; use ro, rw or nocopy"
-                    ));
+                    return Err(RunOptionError::UnsupportedVolumeOption {
+                        option: option.to_owned(),
+                    });
                 }
             }
         }
@@ -68,7 +68,7 @@ impl Volume {
     }
 }
 
-fn volume_source(source: &str) -> Result<VolumeSource, String> {
+fn volume_source(source: &str) -> Result<VolumeSource, RunOptionError> {
     if source.starts_with('/') {
         return absolute(source).map(VolumeSource::Host);
     }
@@ -78,15 +78,14 @@ fn volume_source(source: &str) -> Result<VolumeSource, String> {
     if is_name {
         return Ok(VolumeSource::Named(source.to_owned()));
     }
-    Err(format!(
-        "{source:?} is neither an absolute path nor a volume name of up to 200 letters, digits and \
-         `_.-`"
-    ))
+    Err(RunOptionError::InvalidVolumeSource {
+        text: source.to_owned(),
+    })
 }
 
 impl RunOptions {
     /// `type=bind,src=/a,dst=/b,readonly`.
-    pub(super) fn read_mount(&mut self, value: &str) -> Result<(), String> {
+    pub(super) fn read_mount(&mut self, value: &str) -> Result<(), RunOptionError> {
         let (mut kind, mut source, mut path) = ("volume", "", "");
         let mut options = Vec::new();
         for field in value.split(',') {
@@ -101,7 +100,11 @@ impl RunOptions {
                 ("tmpfs-size", value) => options.push(format!("size={}", size(value)?)),
                 ("tmpfs-mode", value) => options.push(format!("mode={value}")),
                 ("bind-propagation" | "consistency", value) => options.push(value.to_owned()),
-                _ => return Err(format!("the field {field:?} is not supported; remove it")),
+                _ => {
+                    return Err(RunOptionError::UnsupportedMountField {
+                        field: field.to_owned(),
+                    });
+                }
             }
         }
         let options = options.join(",");
@@ -111,14 +114,18 @@ impl RunOptions {
             "volume" | "bind" => self
                 .volumes
                 .push(Volume::new(Some(source), path, &options)?),
-            _ => return Err(format!("the type {kind:?} is not bind, volume or tmpfs")),
+            _ => {
+                return Err(RunOptionError::UnsupportedMountType {
+                    kind: kind.to_owned(),
+                });
+            }
         }
         Ok(())
     }
 }
 
 /// `/run:size=64m,noexec`.
-pub(super) fn tmpfs(value: &str) -> Result<(String, String), String> {
+pub(super) fn tmpfs(value: &str) -> Result<(String, String), RunOptionError> {
     const FLAGS: [&str; 12] = [
         "", "ro", "rw", "exec", "noexec", "nosuid", "nodev", "noatime", "relatime", "noswap",
         "inode32", "inode64",
@@ -139,9 +146,9 @@ pub(super) fn tmpfs(value: &str) -> Result<(String, String), String> {
         None => FLAGS.contains(option),
     };
     match options.split(',').find(|option| !is_known(option)) {
-        Some(option) => Err(format!(
-            "the mount option {option:?} is not supported; use size=, mode=, uid=, gid=, ro or exec"
-        )),
+        Some(option) => Err(RunOptionError::UnsupportedTmpfsOption {
+            option: option.to_owned(),
+        }),
         None => Ok((mount_point(path)?, options.to_owned())),
     }
 }
@@ -150,9 +157,11 @@ pub(super) fn tmpfs(value: &str) -> Result<(String, String), String> {
 ///
 /// # Errors
 /// The path is relative.
-pub fn absolute(path: &str) -> Result<String, String> {
+pub fn absolute(path: &str) -> Result<String, RunOptionError> {
     if !path.starts_with('/') || path.contains('\0') {
-        return Err(format!("{path:?} is not an absolute path"));
+        return Err(RunOptionError::RelativePath {
+            path: path.to_owned(),
+        });
     }
     let mut parts = Vec::new();
     for part in path.split('/') {
@@ -169,9 +178,9 @@ pub fn absolute(path: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// The path is relative, or the root.
-pub fn mount_point(path: &str) -> Result<String, String> {
+pub fn mount_point(path: &str) -> Result<String, RunOptionError> {
     match absolute(path)? {
-        root if root == "/" => Err("nothing can be mounted on /; choose a directory".to_owned()),
+        root if root == "/" => Err(RunOptionError::MountOnRoot),
         path => Ok(path),
     }
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use allotment_images::layer::Limits;
 use allotment_images::login::{DockerConfig, Logins};
 use allotment_images::store::Store;
-use allotment_images::web::Body;
+use allotment_images::web::{Body, WebTransportError};
 use allotment_images::{Images, Name, PullError, Registries, Tags, Web};
 use bytes::Bytes;
 use futures_util::{FutureExt, stream};
@@ -185,7 +185,7 @@ async fn a_broken_transfer_goes_on_where_it_stopped() {
             return None;
         }
         let half = Frame::data(Bytes::copy_from_slice(&layer[..100_000]));
-        let frames = stream::iter([Ok(half), Err("the line went dead".to_owned())]);
+        let frames = stream::iter([Ok(half), Err(WebTransportError::new("the line went dead"))]);
         Some(Response::new(BodyExt::boxed(StreamBody::new(frames))))
     };
     let images = images(
@@ -415,7 +415,7 @@ async fn a_dead_mirror_is_tried_once() {
             async move {
                 match fault {
                     _ if host == "reg.example" => Ok(status(200, &[])),
-                    "refuses" => Err("connection refused".to_owned()),
+                    "refuses" => Err(WebTransportError::new("connection refused")),
                     "503" => Ok(status(503, &[("retry-after", "30")])),
                     _ => std::future::pending().await,
                 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use allotment_images::login::Logins;
 use allotment_images::store::Store;
+use allotment_images::web::WebTransportError;
 use allotment_images::{Images, Name, PullError, Registries, Web};
 use futures_util::FutureExt;
 use http_body_util::BodyExt;
@@ -168,8 +169,8 @@ fn web() -> Web {
     Web::new(move |request| {
         let asked = client.request(request);
         let answered = asked.map(|answer| {
-            let answer = answer.map_err(|error| error.to_string())?;
-            Ok(answer.map(|body| body.map_err(|error| error.to_string()).boxed()))
+            let answer = answer.map_err(WebTransportError::new)?;
+            Ok(answer.map(|body| body.map_err(WebTransportError::new).boxed()))
         });
         answered.boxed()
     })

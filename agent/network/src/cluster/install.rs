@@ -246,15 +246,21 @@ fn changes(host: &Installed, table: &Table, own: Subnet, all: &BTreeSet<Frontend
     let mut changes = Changes::default();
     for &frontend in all {
         let is_served = match frontend {
-            Frontend::Published(Some(_), ..) => continue,
-            Frontend::Published(None, protocol, port) => {
+            Frontend::Published {
+                address: Some(_), ..
+            } => continue,
+            Frontend::Published {
+                address: None,
+                protocol,
+                port,
+            } => {
                 // A port that another program holds stays that program's.
                 let is_bound = host.listeners.is_bound(frontend);
                 let member = Member::Port(protocol, port);
                 changes.members.push((member, is_bound));
                 is_bound
             }
-            Frontend::AllPorts(_) | Frontend::Port(..) => true,
+            Frontend::AllPorts(_) | Frontend::Port { .. } => true,
         };
         let vip = frontend
             .vip()

@@ -30,6 +30,7 @@ use journal::Journal;
 use probe::Prober;
 use table::{Table, Touched, range, subnet};
 
+use crate::error::KernelNetworkError;
 use crate::kernel::{self, Routes};
 use crate::names::Names;
 use crate::networks::{Agent, blocking, lock};
@@ -199,16 +200,16 @@ impl Cluster {
     }
 
     /// Follows a change among the agent's closed containers. Blocks.
-    pub(crate) fn close(&self, agent: &Agent) -> Result<(), String> {
+    pub(crate) fn close(&self, agent: &Agent) -> Result<(), KernelNetworkError> {
         let (host, table) = (&mut *lock(&self.installed), self.table());
         if host.has_left {
             return Ok(());
         }
         install::close(agent, host, &table, &Touched::default()).map_err(|error| {
-            format!(
-                "cannot close the container to other teams with nftables: {}",
-                error.desc()
-            )
+            KernelNetworkError::Call {
+                action: "close the container to other teams with nftables",
+                error,
+            }
         })
     }
 
@@ -288,9 +289,9 @@ impl Agent {
             return;
         }
         if let Err(problem) = self.range().await {
-            let note = |cluster: &Cluster, _: &Arc<Self>| {
+            let note = move |cluster: &Cluster, _: &Arc<Self>| {
                 let host = &mut *lock(&cluster.installed);
-                host.note(Part::Subnet, Some(problem));
+                host.note(Part::Subnet, Some(problem.to_string()));
                 cluster.report(host);
             };
             self.with_cluster(note).await;

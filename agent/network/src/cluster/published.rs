@@ -21,7 +21,12 @@ impl Listeners {
     /// Makes the sockets of these frontends agree with the table.
     pub(super) fn update<'a>(&mut self, table: &Table, all: impl Iterator<Item = &'a Frontend>) {
         for &frontend in all {
-            let Frontend::Published(address, protocol, port) = frontend else {
+            let Frontend::Published {
+                address,
+                protocol,
+                port,
+            } = frontend
+            else {
                 continue;
             };
             let Some(service) = table.services_by_frontend.keys(&frontend).next() else {

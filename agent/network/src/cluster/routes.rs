@@ -69,8 +69,8 @@ impl Routing {
         });
         let file = folder.join(FILE);
         if exists && std::fs::read_to_string(&file).ok().as_ref() != Some(&described) {
-            self.problems
-                .extend(kernel::remove_links(std::slice::from_ref(&name)).err());
+            let failed = kernel::remove_links(std::slice::from_ref(&name)).err();
+            self.problems.extend(failed.map(|error| error.to_string()));
         }
         let Some(tunnel) = wanted else { return };
         // Without the file, the next agent creates the device again.

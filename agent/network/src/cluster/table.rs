@@ -20,9 +20,17 @@ use crate::subnet::Subnet;
 pub(crate) enum Frontend {
     /// A virtual IP, with the client's port passed on.
     AllPorts(Ipv4Addr),
-    Port(Ipv4Addr, Protocol, u16),
+    Port {
+        vip: Ipv4Addr,
+        protocol: Protocol,
+        port: u16,
+    },
     /// On a loopback address, or on all addresses of the host.
-    Published(Option<Ipv4Addr>, Protocol, u16),
+    Published {
+        address: Option<Ipv4Addr>,
+        protocol: Protocol,
+        port: u16,
+    },
 }
 
 impl Frontend {
@@ -34,16 +42,24 @@ impl Frontend {
         };
         Some(match (wire.is_published(), port) {
             (true, 0) => return None,
-            (true, _) => Self::Published((wire.address != 0).then_some(address), protocol, port),
+            (true, _) => Self::Published {
+                address: (wire.address != 0).then_some(address),
+                protocol,
+                port,
+            },
             (false, 0) => Self::AllPorts(address),
-            (false, _) => Self::Port(address, protocol, port),
+            (false, _) => Self::Port {
+                vip: address,
+                protocol,
+                port,
+            },
         })
     }
 
     pub(super) fn vip(self) -> Option<Ipv4Addr> {
         match self {
-            Self::AllPorts(vip) | Self::Port(vip, ..) => Some(vip),
-            Self::Published(..) => None,
+            Self::AllPorts(vip) | Self::Port { vip, .. } => Some(vip),
+            Self::Published { .. } => None,
         }
     }
 }
@@ -388,7 +404,12 @@ impl Table {
 
     /// Whether a service has this virtual IP, or an endpoint is a backend of it.
     pub(super) fn has_vip(&self, vip: Ipv4Addr) -> bool {
-        let ports = Frontend::Port(vip, Protocol::Tcp, 0)..=Frontend::Port(vip, Protocol::Udp, !0);
+        let frontend = |protocol, port| Frontend::Port {
+            vip,
+            protocol,
+            port,
+        };
+        let ports = frontend(Protocol::Tcp, 0)..=frontend(Protocol::Udp, !0);
         self.services_by_frontend.has(&Frontend::AllPorts(vip))
             || self.by_frontend.has(&Frontend::AllPorts(vip))
             || self.by_frontend.0.range(ports).next().is_some()

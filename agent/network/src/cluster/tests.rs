@@ -123,7 +123,11 @@ fn names_resolve_to_ready_endpoints_at_an_address_that_is_reachable() {
     ] {
         assert_eq!(ask(&table, name, kind), expected, "{name}");
     }
-    let backends = table.backends(Frontend::Published(None, Protocol::Tcp, 8082));
+    let backends = table.backends(Frontend::Published {
+        address: None,
+        protocol: Protocol::Tcp,
+        port: 8082,
+    });
     assert_eq!(format!("{backends:?}"), "[10.213.2.2:80, 192.0.2.3:31000]");
 }
 
@@ -284,7 +288,11 @@ fn the_journal_rebuilds_the_table_and_every_changed_frontend_is_touched() {
     let mut random = fastrand::Rng::with_seed(37);
     let frontends = [
         Frontend::AllPorts(VIP),
-        Frontend::Published(None, Protocol::Tcp, 8082),
+        Frontend::Published {
+            address: None,
+            protocol: Protocol::Tcp,
+            port: 8082,
+        },
     ];
     for _ in 0..1000 {
         let (agent, mut update) = (random.u8(1..=3), NetworkUpdate::default());

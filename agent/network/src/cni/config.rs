@@ -7,6 +7,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::error::{CniConfigError, CniError, CniParseError};
+
 /// A network and the plugins that make it, in their order.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Config {
@@ -26,15 +28,15 @@ impl Config {
 }
 
 impl FromStr for Config {
-    type Err = String;
+    type Err = CniParseError;
 
     /// Of a list of plugins, or of a single one in the older form.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, CniParseError> {
         let whole: Map<String, Value> =
-            serde_json::from_str(text).map_err(|error| format!("is not a JSON object: {error}"))?;
+            serde_json::from_str(text).map_err(CniParseError::NotAnObject)?;
         let word = |name: &str| whole.get(name).and_then(Value::as_str).map(str::to_owned);
         let name = word("name").filter(|name| !name.is_empty());
-        let name = name.ok_or("has no \"name\"")?;
+        let name = name.ok_or(CniParseError::NoName)?;
         // Configurations without a version are older than the word.
         let version = word("cniVersion").unwrap_or_else(|| "0.1.0".to_owned());
         let plugins = match whole.get("plugins") {
@@ -48,7 +50,7 @@ impl FromStr for Config {
         let is_named =
             |plugin: &Map<String, Value>| plugin.get("type").is_some_and(Value::is_string);
         if plugins.is_empty() || !plugins.iter().all(is_named) {
-            return Err("has no plugin, or a plugin without a \"type\"".to_owned());
+            return Err(CniParseError::NoPlugin);
         }
         Ok(Self {
             name,
@@ -63,7 +65,7 @@ impl FromStr for Config {
 pub(crate) struct Folder {
     pub(crate) networks: BTreeMap<String, Config>,
     /// Files that say nothing usable, and why.
-    pub(crate) wrong: Vec<String>,
+    pub(crate) wrong: Vec<CniConfigError>,
 }
 
 impl Folder {
@@ -79,16 +81,15 @@ impl Folder {
     ///
     /// # Errors
     /// What there is instead, and which files might have had it.
-    pub(crate) fn take(mut self, name: &str) -> Result<Config, String> {
+    pub(crate) fn take(mut self, name: &str) -> Result<Config, CniError> {
         if let Some(config) = self.networks.remove(name) {
             return Ok(config);
         }
-        let there = format!(
-            "network {name} not found on this agent; available networks: {}",
-            self.names().join(", ")
-        );
-        let said = std::iter::once(there).chain(self.wrong);
-        Err(said.collect::<Vec<_>>().join("; "))
+        Err(CniError::UnknownNetwork {
+            name: name.to_owned(),
+            available: self.names(),
+            skipped: self.wrong,
+        })
     }
 
     /// Read whenever it is needed, so that a new file counts at once. Of two files with one name
@@ -98,8 +99,9 @@ impl Folder {
         let entries = match std::fs::read_dir(folder) {
             Ok(entries) => entries,
             Err(error) => {
-                let wrong = format!("cannot read the directory {}: {error}", folder.display());
-                read.wrong.push(wrong);
+                let path = folder.to_owned();
+                read.wrong
+                    .push(CniConfigError::ReadDirectory { path, error });
                 return read;
             }
         };
@@ -110,14 +112,22 @@ impl Folder {
             matches!(kind, Some("conflist" | "conf" | "json"))
         };
         for file in files.iter().filter(|file| is_config(file)) {
-            let text =
-                std::fs::read_to_string(file).map_err(|error| format!("cannot be read: {error}"));
-            match text.and_then(|text| text.parse::<Config>()) {
+            match read_config(file) {
                 Ok(config) => drop(read.networks.entry(config.name.clone()).or_insert(config)),
-                Err(why) => read.wrong.push(format!("{} {why}", file.display())),
+                Err(error) => read.wrong.push(error),
             }
         }
         read
+    }
+}
+
+fn read_config(file: &Path) -> Result<Config, CniConfigError> {
+    let path = file.to_owned();
+    match std::fs::read_to_string(file) {
+        Ok(text) => text
+            .parse()
+            .map_err(|error| CniConfigError::Parse { path, error }),
+        Err(error) => Err(CniConfigError::ReadFile { path, error }),
     }
 }
 
@@ -149,7 +159,7 @@ mod tests {
             (r#"{"name": "n", "plugins": [7]}"#, "\"type\""),
             (r#"{"name": "n", "plugins": [{"type": 7}]}"#, "\"type\""),
         ] {
-            let why = text.parse::<Config>().unwrap_err();
+            let why = text.parse::<Config>().unwrap_err().to_string();
             assert!(why.contains(lacks), "{text}: {why}");
         }
     }
@@ -169,13 +179,17 @@ mod tests {
         let read = Folder::read(folder.path());
         assert_eq!(read.networks["n"].plugins[0]["type"], "first");
         assert_eq!(read.names(), ["bridge", "none", "host", "n"]);
-        let refusal = read.take("m").unwrap_err();
+        let refusal = read.take("m").unwrap_err().to_string();
         let begin =
             "network m not found on this agent; available networks: bridge, none, host, n; ";
         assert!(
             refusal.starts_with(begin) && refusal.contains("30.json"),
             "{refusal}"
         );
-        assert!(Folder::read(Path::new("/nowhere")).wrong[0].contains("/nowhere"));
+        assert!(
+            Folder::read(Path::new("/nowhere")).wrong[0]
+                .to_string()
+                .contains("/nowhere")
+        );
     }
 }

@@ -21,6 +21,7 @@ use serde_json::{Map, Value, json};
 pub(crate) use config::{Config, Folder};
 use plugin::{Call, Command};
 
+use crate::error::CniError;
 use crate::request::{Dns, PortMapping, Request};
 
 /// One container in one of the operator's networks.
@@ -44,7 +45,7 @@ impl Attachment {
         config: Config,
         request: &Request,
         folders: &[PathBuf],
-    ) -> Result<Self, String> {
+    ) -> Result<Self, CniError> {
         for plugin in &config.plugins {
             plugin::find(plugin::name(plugin), folders)?;
         }
@@ -77,7 +78,7 @@ impl Attachment {
         container: &str,
         namespace: BorrowedFd<'_>,
         folders: &[PathBuf],
-    ) -> Result<(), String> {
+    ) -> Result<(), CniError> {
         let mut result = None;
         for plugin in &self.config.plugins {
             let input = self.input(plugin, result.as_ref());
@@ -102,7 +103,7 @@ impl Attachment {
         container: &str,
         namespace: Option<BorrowedFd<'_>>,
         folders: &[PathBuf],
-    ) -> Result<(), String> {
+    ) -> Result<(), CniError> {
         if self.result.is_none() {
             // The last agent may have been killed while plugins were at work, and they are not.
             orphans::end(container).await;

@@ -8,6 +8,8 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 use tokio::io::AsyncWriteExt;
 
+use crate::error::CniError;
+
 /// Longer than any plugin needs that does not hang; some wait for a DHCP server.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -52,14 +54,13 @@ impl<'a> Call<'a> {
         &self,
         plugin: &Map<String, Value>,
         input: &Value,
-    ) -> Result<Option<Value>, String> {
+    ) -> Result<Option<Value>, CniError> {
         let name = name(plugin);
         let program = find(name, self.folders)?;
         let mut tries = 0;
         loop {
             tries += 1;
-            let output = self.start(&program, &input.to_string()).await;
-            let output = output.map_err(|why| format!("the CNI plugin {name} {why}"))?;
+            let output = self.start(name, &program, &input.to_string()).await?;
             let answer: Option<Value> = serde_json::from_slice(&output.stdout).ok();
             if output.status.success() {
                 return Ok(answer);
@@ -72,7 +73,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    async fn start(&self, program: &Path, input: &str) -> Result<Output, String> {
+    async fn start(&self, name: &str, program: &Path, input: &str) -> Result<Output, CniError> {
         let folders = std::env::join_paths(self.folders).unwrap_or_default();
         let command = match self.command {
             Command::Add => "ADD",
@@ -89,7 +90,10 @@ impl<'a> Call<'a> {
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .map_err(|error| format!("cannot be started: {error}"))?;
+            .map_err(|error| CniError::Spawn {
+                plugin: name.to_owned(),
+                error,
+            })?;
         let stdin = child.stdin.take();
         let talk = async {
             if let Some(mut stdin) = stdin {
@@ -99,10 +103,14 @@ impl<'a> Call<'a> {
             child.wait_with_output().await
         };
         match tokio::time::timeout(PATIENCE, talk).await {
-            Ok(output) => {
-                output.map_err(|error| format!("failed while the agent waited for it: {error}"))
-            }
-            Err(_) => Err(format!("did not respond within {} s", PATIENCE.as_secs())),
+            Ok(output) => output.map_err(|error| CniError::Wait {
+                plugin: name.to_owned(),
+                error,
+            }),
+            Err(_) => Err(CniError::TimedOut {
+                plugin: name.to_owned(),
+                seconds: PATIENCE.as_secs(),
+            }),
         }
     }
 }
@@ -114,20 +122,19 @@ pub(super) fn name(plugin: &Map<String, Value>) -> &str {
 }
 
 /// The program of that name.
-pub(super) fn find(name: &str, folders: &[PathBuf]) -> Result<PathBuf, String> {
+pub(super) fn find(name: &str, folders: &[PathBuf]) -> Result<PathBuf, CniError> {
     // A name, not a path: the operator's folders alone have plugins.
     let is_name = !name.is_empty() && !name.contains('/');
     let mut places = folders.iter().map(|folder| folder.join(name));
     places
         .find(|place| is_name && place.is_file())
-        .ok_or_else(|| {
-            let folders = folders.iter().map(|folder| folder.display().to_string());
-            let folders = folders.collect::<Vec<_>>().join(", ");
-            format!("the CNI plugin {name} is not installed; searched in {folders}")
+        .ok_or_else(|| CniError::NotInstalled {
+            plugin: name.to_owned(),
+            directories: folders.to_vec(),
         })
 }
 
-fn complaint(name: &str, answer: Option<&Value>, output: &Output) -> String {
+fn complaint(name: &str, answer: Option<&Value>, output: &Output) -> CniError {
     let word = |field: &str| answer.and_then(|answer| answer[field].as_str());
     let words: Vec<&str> = ["msg", "details"].into_iter().filter_map(word).collect();
     let said = words.join("; ");
@@ -137,7 +144,10 @@ fn complaint(name: &str, answer: Option<&Value>, output: &Output) -> String {
         (true, "") => output.status.to_string(),
         (true, errors) => errors.to_owned(),
     };
-    format!("the CNI plugin {name} failed: {said}")
+    CniError::Failed {
+        plugin: name.to_owned(),
+        message: said,
+    }
 }
 
 #[cfg(test)]
@@ -152,10 +162,13 @@ mod tests {
         std::fs::write(plugins.join("bridge"), "").unwrap();
         std::fs::write(folder.path().join("any"), "").unwrap();
         let folders = [plugins.clone()];
-        assert_eq!(find("bridge", &folders), Ok(plugins.join("bridge")));
+        assert_eq!(find("bridge", &folders).unwrap(), plugins.join("bridge"));
         for name in ["../any", "/bin/sh", "", ".", "..", "./bridge"] {
             assert!(
-                find(name, &folders).unwrap_err().contains("not installed"),
+                find(name, &folders)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("not installed"),
                 "{name}"
             );
         }

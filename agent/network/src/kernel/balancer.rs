@@ -175,13 +175,19 @@ fn field(protocol: Protocol) -> [u8; 4] {
 fn entries(frontend: Frontend, backends: &[SocketAddrV4]) -> (Map, Vec<Element>) {
     let (kind, key) = match frontend {
         Frontend::AllPorts(vip) => (Kind::AllPorts, vec![vip.octets()]),
-        Frontend::Port(vip, protocol, number) => (
+        Frontend::Port {
+            vip,
+            protocol,
+            port: number,
+        } => (
             Kind::Port,
             vec![vip.octets(), field(protocol), port(number)],
         ),
-        Frontend::Published(_, protocol, number) => {
-            (Kind::Published, vec![field(protocol), port(number)])
-        }
+        Frontend::Published {
+            protocol,
+            port: number,
+            ..
+        } => (Kind::Published, vec![field(protocol), port(number)]),
     };
     let entry = |(index, backend): (u32, &SocketAddrV4)| {
         let mut value = vec![backend.ip().octets()];

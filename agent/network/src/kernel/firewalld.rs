@@ -1,39 +1,56 @@
 //! firewalld's own command, for versions that let no other program change their table (2.2 and later).
 
+use std::io;
 use std::process::{Command, Stdio};
 
 use crate::names::Names;
+
+/// The agent's interfaces could not be added to the zone `trusted`.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "firewalld rejects container traffic, and firewall-cmd failed ({error}); run \
+     `firewall-cmd --permanent --zone=trusted {flag}` and `firewall-cmd --reload`"
+)]
+pub(super) struct FirewalldTrustError {
+    flag: String,
+    error: FirewallCmdError,
+}
+
+/// Why `firewall-cmd` failed.
+#[derive(Debug, thiserror::Error)]
+enum FirewallCmdError {
+    #[error(transparent)]
+    Spawn(io::Error),
+    #[error("{stderr}")]
+    Failed { stderr: String },
+}
 
 /// Puts the agent's links into the zone that accepts everything, until firewalld reloads. Blocks.
 ///
 /// # Errors
 /// What failed, and the command for the operator.
-pub(super) fn trust(names: &Names) -> Result<(), String> {
+pub(super) fn trust(names: &Names) -> Result<(), FirewalldTrustError> {
     let flag = format!("--add-interface={}+", names.links());
-    run(&flag).map_err(|why| {
-        format!(
-            "firewalld rejects container traffic, and firewall-cmd failed ({why}); run \
-             `firewall-cmd --permanent --zone=trusted {flag}` and `firewall-cmd --reload`"
-        )
-    })
+    run(&flag).map_err(|error| FirewalldTrustError { flag, error })
 }
 
 /// Undoes [`trust`]. Blocks.
 pub(super) fn distrust(names: &Names) {
     if let Err(why) = run(&format!("--remove-interface={}+", names.links())) {
         tracing::warn!(
-            why,
+            why = why.to_string(),
             "the agent's network interfaces stay in firewalld's zone `trusted` until it reloads"
         );
     }
 }
 
-fn run(flag: &str) -> Result<(), String> {
+fn run(flag: &str) -> Result<(), FirewallCmdError> {
     let mut command = Command::new("firewall-cmd");
     command.args(["--zone=trusted", flag]).stdin(Stdio::null());
-    let output = command.output().map_err(|error| error.to_string())?;
+    let output = command.output().map_err(FirewallCmdError::Spawn)?;
     if output.status.success() {
         return Ok(());
     }
-    Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(FirewallCmdError::Failed { stderr })
 }

@@ -130,7 +130,8 @@ pub(super) fn open(socket: &mut Socket, names: &Names) -> Result<Vec<String>, Er
             advice.push(chain.advice());
         } else if chain.is_firewalld() && is_firewalld_locked(socket)? {
             if !is_in_a_zone(socket, names)? {
-                advice.extend(firewalld::trust(names).err());
+                let failed = firewalld::trust(names).err();
+                advice.extend(failed.map(|error| error.to_string()));
             }
         } else {
             let outgoing = (!chain.is_input).then_some(Field::LinkOut);

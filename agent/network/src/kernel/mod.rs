@@ -42,13 +42,14 @@ pub(crate) use tunnel::{Routes, Tunnel, route_vips};
 pub(crate) use watch::Watch;
 
 use crate::books::Published;
+use crate::error::KernelNetworkError;
 use crate::names::{EVERY, Names};
 use crate::subnet::Subnet;
 
 /// Makes a namespace with loopback and, if asked for, a link to the machine.
-pub(crate) async fn isolate(link: Option<Link>) -> Result<OwnedFd, String> {
+pub(crate) async fn isolate(link: Option<Link>) -> Result<OwnedFd, KernelNetworkError> {
     let made = on_a_thread(move || namespace::enter(link.as_ref())).await;
-    made.unwrap_or_else(|| Err("cannot start a thread to create the network namespace".to_owned()))
+    made.unwrap_or(Err(KernelNetworkError::Spawn))
 }
 
 /// Makes the new network that the calling process is in fit for programs.
@@ -78,33 +79,28 @@ pub(crate) fn take_subnet(
     pool: Subnet,
     kept: Option<Subnet>,
     start: u32,
-) -> Result<Subnet, String> {
+) -> Result<Subnet, KernelNetworkError> {
     let _alone = take_turns();
-    let said = |error: Errno| format!("cannot read this machine's routes: {}", error.desc());
+    let said = |error: Errno| KernelNetworkError::Call {
+        action: "read this machine's routes",
+        error,
+    };
     let mut socket = Socket::route().map_err(said)?;
     let routed = links::routed(&mut socket).map_err(said)?;
     let kept = kept.filter(|kept| kept.is_free(pool, &routed));
     let subnet = kept.or_else(|| pool.free_part(&routed, start));
-    let subnet = subnet.ok_or_else(|| {
-        format!(
-            "every subnet of {pool} overlaps an existing route on this machine; give the agent \
-             another address range for its containers"
-        )
-    })?;
+    let subnet = subnet.ok_or(KernelNetworkError::NoFreeSubnet { pool })?;
     hold_subnet(names, subnet)?;
     Ok(subnet)
 }
 
 /// Gives the machine the gateway's address of that range.
-pub(crate) fn hold_subnet(names: &Names, subnet: Subnet) -> Result<(), String> {
+pub(crate) fn hold_subnet(names: &Names, subnet: Subnet) -> Result<(), KernelNetworkError> {
     let held =
         Socket::route().and_then(|mut socket| links::hold(&mut socket, names.agent(), subnet));
-    held.map_err(|error| {
-        format!(
-            "cannot create the network interface {} for containers: {}",
-            names.agent(),
-            error.desc()
-        )
+    held.map_err(|error| KernelNetworkError::CreateInterface {
+        name: names.agent().to_owned(),
+        error,
     })
 }
 
@@ -153,24 +149,25 @@ pub(crate) fn has_link(name: &str) -> bool {
 }
 
 /// The agent's links on this machine.
-pub(crate) fn links(names: &Names) -> Result<Vec<String>, String> {
+pub(crate) fn links(names: &Names) -> Result<Vec<String>, KernelNetworkError> {
     let all = Socket::route().and_then(|mut socket| links::names(&mut socket));
-    let mut all = all.map_err(|error| {
-        format!(
-            "cannot list this machine's network interfaces: {}",
-            error.desc()
-        )
+    let mut all = all.map_err(|error| KernelNetworkError::Call {
+        action: "list this machine's network interfaces",
+        error,
     })?;
     all.retain(|link| link == names.agent() || names.is_container(link));
     Ok(all)
 }
 
-pub(crate) fn remove_links(links: &[String]) -> Result<(), String> {
+pub(crate) fn remove_links(links: &[String]) -> Result<(), KernelNetworkError> {
     if links.is_empty() {
         return Ok(());
     }
     let removed = Socket::route().and_then(|mut socket| links::remove(&mut socket, links));
-    removed.map_err(|error| format!("cannot remove {}: {}", links.join(", "), error.desc()))
+    removed.map_err(|error| KernelNetworkError::RemoveInterfaces {
+        names: links.to_vec(),
+        error,
+    })
 }
 
 /// A change of the agent's table.

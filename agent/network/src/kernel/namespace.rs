@@ -8,6 +8,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 
 use super::links::{self, Link};
 use super::netlink::Socket;
+use crate::error::KernelNetworkError;
 
 /// The namespace of whoever opens it.
 const OWN: &str = "/proc/thread-self/ns/net";
@@ -22,7 +23,7 @@ const SETTINGS: [(&str, &str); 2] = [
 /// Makes a namespace with loopback and, if asked for, a link to the machine.
 ///
 /// The calling thread is in it afterwards, so it must end then.
-pub(super) fn enter(link: Option<&Link>) -> Result<OwnedFd, String> {
+pub(super) fn enter(link: Option<&Link>) -> Result<OwnedFd, KernelNetworkError> {
     // Opened before, both go on speaking for the machine.
     let mut machine = Socket::route().map_err(not_made)?;
     let machine_namespace = open()?;
@@ -88,27 +89,27 @@ fn connect(
     }
 }
 
-fn open() -> Result<OwnedFd, String> {
-    let file = File::open(OWN).map_err(|error| format!("cannot open {OWN}: {error}"))?;
+fn open() -> Result<OwnedFd, KernelNetworkError> {
+    let file =
+        File::open(OWN).map_err(|error| KernelNetworkError::OpenNamespace { path: OWN, error })?;
     Ok(file.into())
 }
 
-fn not_made(error: Errno) -> String {
+fn not_made(error: Errno) -> KernelNetworkError {
     match error {
-        Errno::EPERM => {
-            "the agent has no permission to create network namespaces: run it as root, or use \
-             the host's network"
-                .to_owned()
-        }
-        error => format!("cannot create a network namespace: {}", error.desc()),
+        Errno::EPERM => KernelNetworkError::NotPermitted,
+        error => KernelNetworkError::Call {
+            action: "create a network namespace",
+            error,
+        },
     }
 }
 
-fn not_connected(error: Errno) -> String {
-    format!(
-        "cannot connect a container's network to this machine: {}",
-        error.desc()
-    )
+fn not_connected(error: Errno) -> KernelNetworkError {
+    KernelNetworkError::Call {
+        action: "connect a container's network to this machine",
+        error,
+    }
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use tokio::task::JoinHandle;
 
 pub(crate) use targets::Targets;
 
+use crate::error::HostPortError;
 use crate::request::{PortMapping, Protocol};
 
 /// A bound socket that nobody serves yet.
@@ -67,7 +68,7 @@ impl Bound {
     ///
     /// # Errors
     /// A sentence that says who has it.
-    pub(crate) fn publish(port: PortMapping) -> Result<Self, String> {
+    pub(crate) fn publish(port: PortMapping) -> Result<Self, HostPortError> {
         Self::try_publish(port).map_err(|error| refusal(port, error))
     }
 
@@ -111,7 +112,7 @@ impl Bound {
 ///
 /// # Errors
 /// A sentence that says who has it.
-pub(crate) fn take(port: PortMapping) -> Result<OwnedFd, String> {
+pub(crate) fn take(port: PortMapping) -> Result<OwnedFd, HostPortError> {
     try_take(port).map_err(|error| refusal(port, error))
 }
 
@@ -130,21 +131,17 @@ fn try_take(port: PortMapping) -> Result<OwnedFd, Errno> {
     }
 }
 
-fn refusal(port: PortMapping, error: Errno) -> String {
+fn refusal(port: PortMapping, error: Errno) -> HostPortError {
     match error {
-        Errno::EADDRINUSE => format!(
-            "host port {port} is in use by {}; stop it, or remove the port from the agent's \
-             resources",
-            holder::name(port)
-        ),
-        Errno::EADDRNOTAVAIL if port.host_ip.is_some() => format!(
-            "cannot publish {port}: this machine does not have that address; use one that it has, \
-             or constrain the task to the agent that has it"
-        ),
-        Errno::EMFILE => format!(
-            "the agent has too many open files to bind port {port}; raise its limit (ulimit -n)"
-        ),
-        error => format!("cannot bind host port {port}: {}", error.desc()),
+        Errno::EADDRINUSE => HostPortError::InUse {
+            port,
+            holder: holder::name(port),
+        },
+        Errno::EADDRNOTAVAIL if port.host_ip.is_some() => {
+            HostPortError::AddressUnavailable { port }
+        }
+        Errno::EMFILE => HostPortError::TooManyOpenFiles { port },
+        error => HostPortError::Bind { port, error },
     }
 }
 

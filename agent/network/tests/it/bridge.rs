@@ -213,20 +213,20 @@ fn a_port_that_is_taken_is_refused_with_the_name_of_its_holder() {
     let _held = site
         .machine
         .run(|| TcpListener::bind("127.0.0.1:8080").unwrap());
-    let refusal = ask("one", 8080).unwrap_err();
+    let refusal = ask("one", 8080).unwrap_err().to_string();
     let me = format!("(process {})", std::process::id());
     assert!(
         refusal.contains("8080/tcp") && refusal.contains(&me),
         "{refusal}"
     );
     let _web = ask("web", 8081).unwrap();
-    let refusal = ask("two", 8081).unwrap_err();
+    let refusal = ask("two", 8081).unwrap_err().to_string();
     assert!(
         refusal.contains("8081/tcp") && refusal.contains("container web"),
         "{refusal}"
     );
     let refusal = site.wait(networks.attach(request("x", Network::Named("x".into()), &[])));
-    let refusal = refusal.unwrap_err();
+    let refusal = refusal.unwrap_err().to_string();
     assert!(
         refusal.starts_with("network x not found on this agent; available networks: bridge"),
         "{refusal}"
@@ -368,7 +368,7 @@ fn agents_of_one_machine_leave_each_other_alone() {
     });
     assert_eq!(one.0.ask(Protocol::Tcp, two.1, 80), Some(one.1));
     assert_eq!(one.0.ask(Protocol::Tcp, MACHINE, 8081), Some(one.1));
-    let refusal = site.wait(c.attach(ask(8082))).unwrap_err();
+    let refusal = site.wait(c.attach(ask(8082))).unwrap_err().to_string();
     assert!(refusal.contains("10.213.8.0/23"), "{refusal}");
     drop(a);
     let _a = site.wait(open("a")).unwrap();

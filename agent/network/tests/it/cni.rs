@@ -120,7 +120,7 @@ cat > /dev/null
     let networks = site.open(&[]);
     let ask = || {
         let request = request("broken", Network::Named("site".into()), &[(8080, 80)]);
-        site.wait(networks.attach(request)).unwrap_err()
+        site.wait(networks.attach(request)).unwrap_err().to_string()
     };
     bring(&site, r#", {"type": "moody"}"#);
     assert_eq!(ask(), "the CNI plugin moody failed: wrong moon; full");

@@ -129,7 +129,7 @@ fn a_port_on_one_address_is_closed_on_the_others_across_a_restart() {
     site.wait(networks.detach("second"));
     assert_eq!(site.client.ask(Protocol::Tcp, SECOND, 8081), None);
     let foreign = networks.attach(on(CLIENT, bridge("foreign", 8082)));
-    let error = site.wait(foreign).unwrap_err();
+    let error = site.wait(foreign).unwrap_err().to_string();
     assert!(
         error.contains("192.0.2.2:8082/tcp: this machine does not have"),
         "{error}"

@@ -303,7 +303,9 @@ impl Core {
     fn put_map(&mut self, scope: &Scope, new: NewMap) -> Result<Value, Answer> {
         let invalid = |message| Answer::refuse(422, message);
         let id = match (new.labels.get(APP), &new.pod) {
-            (Some(app), _) => manifest::name(APP, app).map_err(invalid)?,
+            (Some(app), _) => {
+                manifest::name(APP, app).map_err(|error| invalid(error.to_string()))?
+            }
             (None, Some(pod)) => self.pod(scope, pod)?.app.clone(),
             (None, None) => {
                 return Err(invalid(format!(
@@ -356,7 +358,8 @@ impl Core {
         }
         if labels != pod.labels {
             self.check_room()?;
-            manifest::check_labels(&labels).map_err(|why| Answer::refuse(422, why))?;
+            manifest::check_labels(&labels)
+                .map_err(|error| Answer::refuse(422, error.to_string()))?;
             self.change_pod(&pod.key(), |pod| pod.labels = labels);
         }
         Ok(render::pod(self.pod(scope, name)?))

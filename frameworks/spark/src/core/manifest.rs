@@ -59,6 +59,109 @@ pub struct NewMap {
     pub(super) files: BTreeMap<String, String>,
 }
 
+/// A name that is empty, too long, or has a forbidden character.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{what} is `{given:.80}`; use 1 to {NAME_LEN_MAX} letters, digits, `-`, `_` or `.`")]
+pub struct SparkNameError {
+    what: &'static str,
+    given: String,
+}
+
+/// Why a pod, a config map or a patch is rejected.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SparkManifestError {
+    /// A name is invalid.
+    #[error(transparent)]
+    Name(#[from] SparkNameError),
+    /// A field has the wrong type.
+    #[error("invalid {name}: {:.200}", error.to_string())]
+    InvalidField {
+        /// The field's name.
+        name: &'static str,
+        /// The cause.
+        error: serde_json::Error,
+    },
+    /// The labels are too large.
+    #[error("the labels total {len} bytes; the limit is {LABELS_LEN_MAX}")]
+    LabelsTooLarge {
+        /// Their size in bytes.
+        len: usize,
+    },
+    /// The pod is neither a driver nor an executor.
+    #[error("only Spark pods are supported: the label {KIND} must be driver or executor")]
+    NotSparkPod,
+    /// The pod has no container, or more than one.
+    #[error("a pod must have exactly one container; remove sidecars from the pod template")]
+    ContainerCount,
+    /// The pod uses an unsupported Kubernetes feature.
+    #[error("{what} are not supported; {advice}")]
+    UnsupportedFeature {
+        /// The feature.
+        what: &'static str,
+        /// The alternative.
+        advice: &'static str,
+    },
+    /// A variable's source is not supported.
+    #[error(
+        "variable {name} comes from a Kubernetes secret or field, which is not supported; use \
+         spark.executorEnv.{name}"
+    )]
+    UnsupportedVariable {
+        /// The variable's name.
+        name: String,
+    },
+    /// A volume's type is not supported.
+    #[error(
+        "volume {name:.80} is a {kind:.80}, which is not supported; unset \
+         spark.kubernetes.*.volumes and spark.kubernetes.*.secrets: executors see the files of \
+         their machine"
+    )]
+    UnsupportedVolume {
+        /// The volume's name.
+        name: String,
+        /// Its type.
+        kind: String,
+    },
+    /// The pod mounts too many config maps.
+    #[error("the pod mounts {n_maps} config maps; the limit is 4")]
+    TooManyConfigMaps {
+        /// Their number.
+        n_maps: usize,
+    },
+    /// The pod requests an unsupported resource.
+    #[error(
+        "the resource {name:.80} is not supported, only cpu and memory; unset \
+         spark.*.resource.*"
+    )]
+    UnsupportedResource {
+        /// The resource's name.
+        name: String,
+    },
+    /// A resource's amount is invalid.
+    #[error(
+        "the pod requests {name} `{given:.80}`; use a positive amount that a machine can \
+         provide, such as 2, 500m or 1408Mi"
+    )]
+    InvalidQuantity {
+        /// The resource's name.
+        name: &'static str,
+        /// The requested amount.
+        given: String,
+    },
+    /// A config map's file is binary or too large.
+    #[error(
+        "{file} ({len} bytes) is not text or exceeds {FILE_LEN_MAX} bytes; remove it from \
+         SPARK_CONF_DIR and send it with --files"
+    )]
+    InvalidFile {
+        /// The file's name.
+        file: String,
+        /// Its size in bytes.
+        len: usize,
+    },
+}
+
 fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
@@ -68,35 +171,37 @@ fn text(value: &Value) -> &str {
 }
 
 /// A field that may be left out.
-fn field<T: for<'a> Deserialize<'a> + Default>(of: &Value, name: &str) -> Result<T, String> {
+fn field<T: for<'a> Deserialize<'a> + Default>(
+    of: &Value,
+    name: &'static str,
+) -> Result<T, SparkManifestError> {
     let read = Option::<T>::deserialize(&of[name]);
     read.map(Option::unwrap_or_default)
-        .map_err(|error| format!("invalid {name}: {:.200}", error.to_string()))
+        .map_err(|error| SparkManifestError::InvalidField { name, error })
 }
 
 /// Names become keys, task ids, file names and parts of URLs.
-pub(super) fn name(what: &str, given: &str) -> Result<String, String> {
+pub(super) fn name(what: &'static str, given: &str) -> Result<String, SparkNameError> {
     let is_plain = given
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     if is_plain && given.len() <= NAME_LEN_MAX && given.contains(|c| c != '.') {
         return Ok(given.to_owned());
     }
-    Err(format!(
-        "{what} is `{given:.80}`; use 1 to {NAME_LEN_MAX} letters, digits, `-`, `_` or `.`"
-    ))
+    Err(SparkNameError {
+        what,
+        given: given.to_owned(),
+    })
 }
 
-pub(super) fn check_labels(labels: &Labels) -> Result<(), String> {
+pub(super) fn check_labels(labels: &Labels) -> Result<(), SparkManifestError> {
     match labels
         .iter()
         .map(|(key, value)| key.len() + value.len())
         .sum()
     {
         0..=LABELS_LEN_MAX => Ok(()),
-        len => Err(format!(
-            "the labels total {len} bytes; the limit is {LABELS_LEN_MAX}"
-        )),
+        len => Err(SparkManifestError::LabelsTooLarge { len }),
     }
 }
 
@@ -105,23 +210,18 @@ impl NewPod {
     ///
     /// # Errors
     /// A sentence that names the field, and the setting of Spark behind it.
-    pub fn read(pod: &Value) -> Result<Self, String> {
+    pub fn read(pod: &Value) -> Result<Self, SparkManifestError> {
         let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
         let pod_name = name("metadata.name", text(&metadata["name"]))?;
         let labels: Labels = field(metadata, "labels")?;
         check_labels(&labels)?;
         let label = |key: &str| labels.get(key).map_or("", String::as_str);
         if !["driver", "executor"].contains(&label(KIND)) {
-            return Err(format!(
-                "only Spark pods are supported: the label {KIND} must be driver or executor"
-            ));
+            return Err(SparkManifestError::NotSparkPod);
         }
         let is_driver = label(KIND) == "driver";
         let [container] = items(&spec["containers"]) else {
-            return Err(
-                "a pod must have exactly one container; remove sidecars from the pod template"
-                    .to_owned(),
-            );
+            return Err(SparkManifestError::ContainerCount);
         };
         let is_relayed = super::reach::selects_relayed(&spec["nodeSelector"]);
         let selector = if is_relayed {
@@ -153,7 +253,7 @@ impl NewPod {
         ] {
             if !items(found).is_empty() || found.as_object().is_some_and(|found| !found.is_empty())
             {
-                return Err(format!("{what} are not supported; {advice}"));
+                return Err(SparkManifestError::UnsupportedFeature { what, advice });
             }
         }
         let mut program = Program {
@@ -215,7 +315,7 @@ impl NewPod {
 }
 
 impl Program {
-    fn read_variable(&mut self, variable: &Value, pod: &str) -> Result<(), String> {
+    fn read_variable(&mut self, variable: &Value, pod: &str) -> Result<(), SparkManifestError> {
         let name = name("an environment variable name", text(&variable["name"]))?;
         let from = &variable["valueFrom"];
         match text(&from["fieldRef"]["fieldPath"]) {
@@ -223,17 +323,14 @@ impl Program {
             "metadata.name" => drop(self.env.insert(name, pod.to_owned())),
             "status.podIP" | "status.hostIP" | "spec.nodeName" => self.host_variables.push(name),
             _ => {
-                return Err(format!(
-                    "variable {name} comes from a Kubernetes secret or field, which is not \
-                     supported; use spark.executorEnv.{name}"
-                ));
+                return Err(SparkManifestError::UnsupportedVariable { name });
             }
         }
         Ok(())
     }
 }
 
-fn mounts(spec: &Value, container: &Value) -> Result<BTreeMap<String, String>, String> {
+fn mounts(spec: &Value, container: &Value) -> Result<BTreeMap<String, String>, SparkManifestError> {
     let mut maps = BTreeMap::new();
     for volume in items(&spec["volumes"]) {
         let called = text(&volume["name"]);
@@ -245,11 +342,10 @@ fn mounts(spec: &Value, container: &Value) -> Result<BTreeMap<String, String>, S
             None | Some("emptyDir") => {}
             Some("configMap") => drop(maps.insert(called, text(&volume["configMap"]["name"]))),
             Some(kind) => {
-                return Err(format!(
-                    "volume {called:.80} is a {kind:.80}, which is not supported; unset \
-                     spark.kubernetes.*.volumes and spark.kubernetes.*.secrets: executors see \
-                     the files of their machine"
-                ));
+                return Err(SparkManifestError::UnsupportedVolume {
+                    name: called.to_owned(),
+                    kind: kind.to_owned(),
+                });
             }
         }
     }
@@ -263,23 +359,22 @@ fn mounts(spec: &Value, container: &Value) -> Result<BTreeMap<String, String>, S
     let mounts: BTreeMap<_, _> = mounted.collect();
     match mounts.len() {
         0..=4 => Ok(mounts),
-        n => Err(format!("the pod mounts {n} config maps; the limit is 4")),
+        n => Err(SparkManifestError::TooManyConfigMaps { n_maps: n }),
     }
 }
 
-fn shape(resources: &Value, n_ports: u8, is_relayed: bool) -> Result<Shape, String> {
+fn shape(resources: &Value, n_ports: u8, is_relayed: bool) -> Result<Shape, SparkManifestError> {
     let both = [&resources["requests"], &resources["limits"]];
     let mut names = both
         .iter()
         .filter_map(|amounts| amounts.as_object())
         .flat_map(|amounts| amounts.keys());
     if let Some(other) = names.find(|name| !["cpu", "memory"].contains(&name.as_str())) {
-        return Err(format!(
-            "the resource {other:.80} is not supported, only cpu and memory; unset \
-             spark.*.resource.*"
-        ));
+        return Err(SparkManifestError::UnsupportedResource {
+            name: other.clone(),
+        });
     }
-    let amount = |name: &str, unit: f64| {
+    let amount = |name: &'static str, unit: f64| {
         let given = both
             .iter()
             .find_map(|amounts| amounts.get(name))
@@ -287,12 +382,7 @@ fn shape(resources: &Value, n_ports: u8, is_relayed: bool) -> Result<Shape, Stri
         let given = given
             .as_str()
             .map_or_else(|| given.to_string(), str::to_owned);
-        quantity(&given, unit).ok_or_else(|| {
-            format!(
-                "the pod requests {name} `{given:.80}`; use a positive amount that a machine can \
-             provide, such as 2, 500m or 1408Mi"
-            )
-        })
+        quantity(&given, unit).ok_or(SparkManifestError::InvalidQuantity { name, given })
     };
     Ok(Shape {
         milli_cpus: amount("cpu", 1e-3)?,
@@ -316,17 +406,16 @@ impl NewMap {
     ///
     /// # Errors
     /// A sentence that names the field or the file.
-    pub fn read(map: &Value) -> Result<Self, String> {
+    pub fn read(map: &Value) -> Result<Self, SparkManifestError> {
         let metadata = &map["metadata"];
         let files: BTreeMap<String, String> = field(map, "data")?;
         for (file, content) in &files {
             name("the name of a file in SPARK_CONF_DIR", file)?;
             if content.len() > FILE_LEN_MAX || content.contains('\0') {
-                return Err(format!(
-                    "{file} ({} bytes) is not text or exceeds {FILE_LEN_MAX} bytes; remove it \
-                     from SPARK_CONF_DIR and send it with --files",
-                    content.len()
-                ));
+                return Err(SparkManifestError::InvalidFile {
+                    file: file.clone(),
+                    len: content.len(),
+                });
             }
         }
         Ok(Self {
@@ -342,7 +431,9 @@ impl NewMap {
 
 /// The labels that a JSON patch or a merge patch sets, or with `None` takes away. Nothing else of a
 /// pod changes: annotations mean nothing here.
-pub(super) fn relabelling(patch: &Value) -> Result<BTreeMap<String, Option<String>>, String> {
+pub(super) fn relabelling(
+    patch: &Value,
+) -> Result<BTreeMap<String, Option<String>>, SparkManifestError> {
     let Some(operations) = patch.as_array() else {
         return field(&patch["metadata"], "labels");
     };

@@ -1,11 +1,13 @@
 //! What can be asked, and how method, path and body of Kubernetes' routes say it.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use allotment_framework_sdk::Role;
+use allotment_framework_sdk::types::role::RoleError;
 use serde_json::{Value, json};
 
-use super::manifest::{self, NewMap, NewPod};
+use super::manifest::{self, NewMap, NewPod, SparkManifestError, SparkNameError};
 use super::selector::Selector;
 
 /// The largest body: half of what the store takes as one value.
@@ -78,17 +80,35 @@ pub(super) fn success() -> Value {
     json!({"apiVersion": "v1", "kind": "Status", "status": "Success"})
 }
 
+/// Why a namespace and a role cannot be mapped to each other.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SparkNamespaceError {
+    /// The namespace is not a valid name.
+    #[error(transparent)]
+    Name(#[from] SparkNameError),
+    /// The namespace does not map to a valid role.
+    #[error(transparent)]
+    Role(#[from] RoleError),
+    /// The role's namespace would map back to another role.
+    #[error(
+        "Spark cannot use the role {role} as a namespace: `default` means the framework's own \
+         role, and `--` means `/`"
+    )]
+    AmbiguousRole {
+        /// The role.
+        role: Role,
+    },
+}
+
 /// The namespace that stands for a role: `eng--web` for `eng/web`.
 ///
 /// # Errors
 /// No namespace can.
-pub fn namespace_of(role: &Role) -> Result<String, String> {
+pub fn namespace_of(role: &Role) -> Result<String, SparkNamespaceError> {
     let namespace = manifest::name("the role", &role.as_str().replace('/', "--"))?;
     if namespace == DEFAULT_NAMESPACE || namespace.replace("--", "/") != role.as_str() {
-        return Err(format!(
-            "Spark cannot use the role {role} as a namespace: `default` means the framework's \
-             own role, and `--` means `/`"
-        ));
+        return Err(SparkNamespaceError::AmbiguousRole { role: role.clone() });
     }
     Ok(namespace)
 }
@@ -98,11 +118,11 @@ impl Scope {
     ///
     /// # Errors
     /// It stands for no role.
-    pub fn of(namespace: &str, default_role: &Role) -> Result<Self, String> {
+    pub fn of(namespace: &str, default_role: &Role) -> Result<Self, SparkNamespaceError> {
         let namespace = manifest::name("spark.kubernetes.namespace", namespace)?;
         let role = match namespace.as_str() {
             DEFAULT_NAMESPACE => default_role.clone(),
-            other => Role::parse(&other.replace("--", "/")).map_err(|error| error.to_string())?,
+            other => Role::parse(&other.replace("--", "/"))?,
         };
         Ok(Self {
             namespace,
@@ -110,6 +130,10 @@ impl Scope {
             caller: None,
         })
     }
+}
+
+fn bad_request(error: impl Display) -> Answer {
+    Answer::refuse(400, error.to_string())
 }
 
 /// Reads a request to Kubernetes' API.
@@ -131,8 +155,7 @@ pub fn read(
             ),
         )
     };
-    let wrong = |message| Answer::refuse(400, message);
-    let invalid = |message| Answer::refuse(422, message);
+    let invalid = |error: SparkManifestError| Answer::refuse(422, error.to_string());
     let rest = [
         "/api/v1/namespaces/",
         "/apis/networking.k8s.io/v1/namespaces/",
@@ -145,23 +168,23 @@ pub fn read(
         [namespace, kind, name] => (
             namespace,
             kind,
-            Some(manifest::name("the name", name).map_err(wrong)?),
+            Some(manifest::name("the name", name).map_err(bad_request)?),
         ),
         _ => return Err(unknown()),
     };
-    let scope = Scope::of(namespace, default_role).map_err(wrong)?;
+    let scope = Scope::of(namespace, default_role).map_err(bad_request)?;
     let parameter = |name: &str| query.get(name).map_or("", String::as_str);
     if !parameter("dryRun").is_empty() {
-        return Err(wrong("dryRun is not supported".to_owned()));
+        return Err(bad_request("dryRun is not supported"));
     }
     let selector = match &name {
         Some(name) => Selector::parse("", &format!("metadata.name={name}")),
         None => Selector::parse(parameter("labelSelector"), parameter("fieldSelector")),
     };
-    let selector = selector.map_err(wrong)?;
+    let selector = selector.map_err(bad_request)?;
     let sent = || {
         serde_json::from_slice::<Value>(body)
-            .map_err(|error| wrong(format!("the body is not valid JSON: {error}")))
+            .map_err(|error| bad_request(format!("the body is not valid JSON: {error}")))
     };
     let action = match (method, kind, name) {
         ("POST", "pods", None) => {
@@ -183,9 +206,10 @@ pub fn read(
         ("DELETE", "configmaps", _) => Action::DeleteMaps(selector),
         ("POST" | "PUT" | "PATCH", "services" | "networkpolicies", _) => Action::Needless(sent()?),
         ("POST" | "PUT" | "PATCH", "secrets" | "persistentvolumeclaims", _) => {
-            return Err(invalid(format!(
-                "{kind} are not supported; use files on the agents"
-            )));
+            return Err(Answer::refuse(
+                422,
+                format!("{kind} are not supported; use files on the agents"),
+            ));
         }
         ("GET", "services" | "persistentvolumeclaims", None) => {
             Action::Needless(json!({"apiVersion": "v1", "metadata": {}, "items": []}))

@@ -16,6 +16,27 @@ pub struct Selector {
     fields: Vec<Requirement>,
 }
 
+/// Why a selector is rejected.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SparkSelectorError {
+    /// The selector is too long.
+    #[error("the selector exceeds the limit of {REQUIREMENTS_MAX} requirements")]
+    TooManyRequirements,
+    /// A requirement cannot be parsed.
+    #[error("`{text:.80}` is not a valid selector; write a=b, a!=b, a in (b,c) or a notin (b,c)")]
+    InvalidRequirement {
+        /// The requirement.
+        text: String,
+    },
+    /// A field selector names an unsupported field.
+    #[error("the field selector {field:.80} is not supported; use {NAME} or {PHASE}")]
+    UnsupportedField {
+        /// The field.
+        field: String,
+    },
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Requirement {
     key: String,
@@ -71,7 +92,7 @@ impl Requirement {
     }
 }
 
-fn requirements(text: &str) -> Result<Vec<Requirement>, String> {
+fn requirements(text: &str) -> Result<Vec<Requirement>, SparkSelectorError> {
     let mut in_list = false;
     let parts = text.split(|c| {
         in_list = c == '(' || (in_list && c != ')');
@@ -81,14 +102,11 @@ fn requirements(text: &str) -> Result<Vec<Requirement>, String> {
     parts
         .enumerate()
         .map(|(i, part)| match Requirement::parse(part) {
-            _ if i == REQUIREMENTS_MAX => Err(format!(
-                "the selector exceeds the limit of {REQUIREMENTS_MAX} requirements"
-            )),
+            _ if i == REQUIREMENTS_MAX => Err(SparkSelectorError::TooManyRequirements),
             Some(requirement) => Ok(requirement),
-            None => Err(format!(
-                "`{part:.80}` is not a valid selector; write a=b, a!=b, a in (b,c) or a notin \
-                 (b,c)"
-            )),
+            None => Err(SparkSelectorError::InvalidRequirement {
+                text: part.to_owned(),
+            }),
         })
         .collect()
 }
@@ -98,16 +116,15 @@ impl Selector {
     ///
     /// # Errors
     /// A sentence about the first part that is not understood.
-    pub fn parse(labels: &str, fields: &str) -> Result<Self, String> {
+    pub fn parse(labels: &str, fields: &str) -> Result<Self, SparkSelectorError> {
         let (labels, fields) = (requirements(labels)?, requirements(fields)?);
         match fields
             .iter()
             .find(|field| field.key != NAME && field.key != PHASE)
         {
-            Some(field) => Err(format!(
-                "the field selector {:.80} is not supported; use {NAME} or {PHASE}",
-                field.key
-            )),
+            Some(field) => Err(SparkSelectorError::UnsupportedField {
+                field: field.key.clone(),
+            }),
             None => Ok(Self { labels, fields }),
         }
     }

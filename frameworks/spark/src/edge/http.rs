@@ -119,7 +119,8 @@ async fn site(
     visitor: Visitor,
     Path(namespace): Path<String>,
 ) -> Result<Json<Site>, Answer> {
-    let scope = Scope::of(&namespace, process.role()).map_err(|why| Answer::refuse(400, why))?;
+    let scope = Scope::of(&namespace, process.role())
+        .map_err(|error| Answer::refuse(400, error.to_string()))?;
     visitor.may(Right::Run, Object::Role(scope.role.as_str()))?;
     let config = &process.service.config;
     Ok(Json(Site {

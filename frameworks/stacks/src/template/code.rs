@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use allotment_framework_sdk::types::text;
+use allotment_framework_sdk::types::text::{self, TextError};
 use allotment_functions::archive::{self, Packer};
 
 use super::context::Context;
@@ -24,7 +24,12 @@ pub enum Part {
     /// A layer's directory, of which `python` and `nodejs/node_modules` are taken.
     Layer(PathBuf),
     /// A file's name and its text.
-    Inline(String, String),
+    Inline {
+        /// The path in the archive.
+        name: String,
+        /// The contents.
+        text: String,
+    },
 }
 
 impl Part {
@@ -34,25 +39,79 @@ impl Part {
     }
 }
 
+/// Why a function's code cannot be packed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CodePackError {
+    /// A part that must be merged is not a directory.
+    #[error(
+        "{} is not a directory; layers are merged only from and into directories",
+        path.display()
+    )]
+    NotADirectory {
+        /// The part's path.
+        path: PathBuf,
+    },
+    /// A layer has no packages.
+    #[error(
+        "the layer {} has neither python/ nor nodejs/node_modules/; build it first",
+        path.display()
+    )]
+    EmptyLayer {
+        /// The layer's directory.
+        path: PathBuf,
+    },
+    /// The packer cannot read a file, or the archive is too large.
+    #[error("{0:#}")]
+    Archive(anyhow::Error),
+}
+
+/// Why a template, an inputs file or a submit file cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TemplateFileError {
+    /// Opening or reading the file failed.
+    #[error("cannot read {}: {error}", path.display())]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// The file exceeds the size limit.
+    #[error("cannot read {}: it is larger than {len_max} bytes; split it", path.display())]
+    TooLarge {
+        /// The file.
+        path: PathBuf,
+        /// The limit in bytes.
+        len_max: usize,
+    },
+    /// The file is not text.
+    #[error("cannot read {}: {error}", path.display())]
+    NotText {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        error: TextError,
+    },
+}
+
 /// The hash of each list of parts, so that functions with the same code are packed once.
-pub(super) type Archives = BTreeMap<Vec<Part>, Result<String, String>>;
+pub(super) type Archives = BTreeMap<Vec<Part>, Result<String, CodePackError>>;
 
 /// The zip archive of these parts.
 ///
 /// # Errors
 /// A file cannot be read, or the archive is too large.
-pub fn pack(parts: &[Part]) -> Result<Vec<u8>, String> {
+pub fn pack(parts: &[Part]) -> Result<Vec<u8>, CodePackError> {
     let mut packer = Packer::without_bytecode();
     for part in parts {
         let added = match part {
             Part::Path(path) if parts.len() == 1 && !path.is_dir() => {
-                return archive::pack(path).map_err(|error| format!("{error:#}"));
+                return archive::pack(path).map_err(CodePackError::Archive);
             }
             Part::Path(path) | Part::Layer(path) if !path.is_dir() => {
-                return Err(format!(
-                    "{} is not a directory; layers are merged only from and into directories",
-                    path.display()
-                ));
+                return Err(CodePackError::NotADirectory { path: path.clone() });
             }
             Part::Path(path) => packer.add_path("", path),
             Part::Layer(path) => {
@@ -60,10 +119,7 @@ pub fn pack(parts: &[Part]) -> Result<Vec<u8>, String> {
                 let known = known.map(|(name, inner)| (name, path.join(inner)));
                 let mut found: Vec<_> = known.into_iter().filter(|(_, it)| it.is_dir()).collect();
                 if found.is_empty() {
-                    return Err(format!(
-                        "the layer {} has neither python/ nor nodejs/node_modules/; build it first",
-                        path.display()
-                    ));
+                    return Err(CodePackError::EmptyLayer { path: path.clone() });
                 }
                 let versions = fs::read_dir(path.join("python/lib"))
                     .into_iter()
@@ -78,32 +134,40 @@ pub fn pack(parts: &[Part]) -> Result<Vec<u8>, String> {
                     .iter()
                     .try_for_each(|(name, path)| packer.add_path(name, path))
             }
-            Part::Inline(name, text) => {
+            Part::Inline { name, text } => {
                 packer.add_bytes(name, text.clone().into_bytes(), false);
                 Ok(())
             }
         };
-        added.map_err(|error| format!("{error:#}"))?;
+        added.map_err(CodePackError::Archive)?;
     }
-    packer.finish().map_err(|error| format!("{error:#}"))
+    packer.finish().map_err(CodePackError::Archive)
 }
 
 /// The text of a file, however it was saved.
 ///
 /// # Errors
 /// It cannot be read, is not text, or is longer than `len_max`.
-pub fn read_text(path: &Path, len_max: usize) -> Result<String, String> {
-    let failed = |why: String| format!("cannot read {}: {why}", path.display());
+pub fn read_text(path: &Path, len_max: usize) -> Result<String, TemplateFileError> {
+    let owned = || path.to_owned();
     let mut bytes = Vec::new();
     let read =
         fs::File::open(path).and_then(|file| file.take(len_max as u64 + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| failed(error.to_string()))? > len_max {
-        return Err(failed(format!(
-            "it is larger than {len_max} bytes; split it"
-        )));
+    if read.map_err(|error| TemplateFileError::Read {
+        path: owned(),
+        error,
+    })? > len_max
+    {
+        return Err(TemplateFileError::TooLarge {
+            path: owned(),
+            len_max,
+        });
     }
     let text =
-        text::decode_with_comments(&bytes, "#").map_err(|error| failed(error.to_string()))?;
+        text::decode_with_comments(&bytes, "#").map_err(|error| TemplateFileError::NotText {
+            path: owned(),
+            error,
+        })?;
     Ok(text.into_owned())
 }
 
@@ -133,7 +197,7 @@ impl Context {
         });
         match hash {
             Some(Ok(hash)) => return hash.clone(),
-            Some(Err(why)) => self.block(line, why),
+            Some(Err(error)) => self.block(line, error.to_string()),
             None => {}
         }
         NO_HASH.to_owned()

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Severity;
 use super::context::Context;
 use super::fields::mib;
-use super::tree::{self, Node};
+use super::tree::{self, Node, TemplateYamlError};
 use crate::placeholder::Placeholder;
 
 /// The values that the user gave.
@@ -18,6 +18,26 @@ impl std::fmt::Debug for Inputs {
     }
 }
 
+/// Why an inputs file is rejected.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InputsFileError {
+    /// The YAML is invalid or ambiguous.
+    #[error("line {line}: {error}")]
+    Yaml {
+        /// The line in the file.
+        line: usize,
+        /// The cause.
+        error: TemplateYamlError,
+    },
+    /// A list item lacks `ParameterKey` or `ParameterValue`.
+    #[error("line {line}: write each input as `NAME: VALUE`")]
+    InvalidItem {
+        /// The line in the file.
+        line: usize,
+    },
+}
+
 impl Inputs {
     /// Sets one input. A list or a map is written in YAML.
     pub fn set(&mut self, name: &str, value: &str) {
@@ -28,8 +48,8 @@ impl Inputs {
     ///
     /// # Errors
     /// What is wrong with the file, without any of its values.
-    pub fn read(&mut self, text: &str) -> Result<(), String> {
-        let at_line = |(line, text)| format!("line {line}: {text}");
+    pub fn read(&mut self, text: &str) -> Result<(), InputsFileError> {
+        let at_line = |(line, error)| InputsFileError::Yaml { line, error };
         let (root, warnings) = tree::parse(text).map_err(at_line)?;
         warnings.into_iter().map(at_line).try_for_each(Err)?;
         if root.as_map().is_some() {
@@ -41,8 +61,7 @@ impl Inputs {
         }
         for item in root.items() {
             let pair = item.get_str("ParameterKey").zip(item.get("ParameterValue"));
-            let wrong = || at_line((item.line, "write each input as `NAME: VALUE`".to_owned()));
-            let (name, value) = pair.ok_or_else(wrong)?;
+            let (name, value) = pair.ok_or(InputsFileError::InvalidItem { line: item.line })?;
             self.0.insert(name.to_owned(), value.clone());
         }
         Ok(())

@@ -20,8 +20,9 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 use self::context::Context;
-pub use self::inputs::Inputs;
+pub use self::inputs::{Inputs, InputsFileError};
 use self::tree::Node;
+pub use self::tree::TemplateYamlError;
 use crate::placeholder::{self, Placeholder, Values};
 use crate::{Resource, Stack, StackName};
 
@@ -172,11 +173,11 @@ pub fn read(text: &str, settings: Settings, values: Values) -> Result<Template, 
 
 fn document(cx: &Context, text: &str) -> Option<Front> {
     let (root, warnings) = tree::parse(text)
-        .map_err(|(line, why)| cx.refuse(line, why))
+        .map_err(|(line, error)| cx.refuse(line, error.to_string()))
         .ok()?;
     warnings
         .into_iter()
-        .for_each(|(line, text)| cx.note(line, text));
+        .for_each(|(line, warning)| cx.note(line, warning.to_string()));
     let has = |key: &str| root.as_map().and_then(|map| map.get(key));
     let front = if let Some(version) = has("heat_template_version") {
         cx.refuse(version.line, "this is a Heat template, whose resources are OpenStack's servers, networks and volumes. Allotment provisions no virtual machines: describe workloads in TOSCA or CloudFormation, and get machines from a pool with the provider openstack");

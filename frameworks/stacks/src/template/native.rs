@@ -302,7 +302,7 @@ pub(super) fn pool(cx: &Context, line: usize, name: String, spec: &Spec) {
         }
     });
     if let Err(why) = pools::check_name("pool", &name).and(valid) {
-        cx.refuse(line, why);
+        cx.refuse(line, why.to_string());
     }
     cx.create(Kind::Pool, name, json!(spec));
 }
@@ -385,7 +385,7 @@ pub(super) fn function(cx: &Context, line: usize, name: String, mut function: De
         .validate()
         .or_else(|why| if lacks_input(&spec) { Ok(()) } else { Err(why) });
     if let Err(why) = definition::check_name(&name).and(valid) {
-        cx.refuse(line, why);
+        cx.refuse(line, why.to_string());
     }
     cx.create(Kind::Function, name, spec);
 }
@@ -401,7 +401,8 @@ fn job(cx: &Context, f: &mut Fields<'_>) -> Job {
         let text = cx
             .local(line, &file)
             .map(|path| code::read_text(&path, SUBMIT_LEN_MAX));
-        let text = text.and_then(|text| text.map_err(|why| cx.block(line, why)).ok());
+        let text =
+            text.and_then(|text| text.map_err(|error| cx.block(line, error.to_string())).ok());
         return Job {
             submit: Some(text.unwrap_or_default()),
             ..Job::default()

@@ -17,7 +17,68 @@ pub(super) const NODE_WEIGHT: usize = 32;
 
 pub(super) type Map = IndexMap<Rc<str>, Node>;
 /// A line and a sentence.
-pub(super) type Remark = (usize, String);
+pub(super) type Remark = (usize, TemplateYamlError);
+
+/// An error or a warning about a YAML or JSON document.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TemplateYamlError {
+    /// The parser rejected the text.
+    #[error(
+        "invalid YAML or JSON in column {column}: {detail}{}",
+        no_break_space_hint(*no_break_space_line)
+    )]
+    Syntax {
+        /// The column, counted from 1.
+        column: usize,
+        /// The parser's message.
+        detail: String,
+        /// The first line with a no-break space, which is a likely cause.
+        no_break_space_line: Option<usize>,
+    },
+    /// A map has the same key twice.
+    #[error("the key {key:.100} repeats line {first_line}, and replaces it")]
+    RepeatedKey {
+        /// The key.
+        key: String,
+        /// The line of its earlier occurrence.
+        first_line: usize,
+    },
+    /// A key is not a scalar.
+    #[error("a key must be text; quote a value that starts with `{{{{`")]
+    KeyNotText,
+    /// The value of a merge key is not a map.
+    #[error("`<<` merges only maps")]
+    MergeNotMap,
+    /// Values are nested too deeply.
+    #[error("values are nested more than {DEPTH_MAX} deep; flatten them")]
+    TooDeep,
+    /// A scalar could be mistaken for a placeholder.
+    #[error("{reason}")]
+    ReservedText {
+        /// The explanation from the placeholder syntax check.
+        reason: String,
+    },
+    /// An alias is inside the value that it refers to.
+    #[error("an alias refers to the value that contains it; remove it")]
+    RecursiveAlias,
+    /// The expanded document is too large.
+    #[error(
+        "with its YAML aliases expanded, the template exceeds {} MiB; use fewer aliases, or \
+         split it",
+        WEIGHT_MAX >> 20
+    )]
+    TooLarge,
+    /// The file has more than one document.
+    #[error("the file has a second YAML document; keep one")]
+    SecondDocument,
+}
+
+fn no_break_space_hint(line: Option<usize>) -> String {
+    let hint =
+        |line| format!("; line {line} has a no-break space, which YAML does not treat as a space");
+    line.map(hint).unwrap_or_default()
+}
 
 #[derive(Debug, Clone, Default)]
 pub(super) enum Content {
@@ -221,22 +282,22 @@ fn map_of(line: usize, children: &[Node], warnings: &mut Vec<Remark>) -> Result<
                     let first = earlier.line;
                     warnings.push((
                         line,
-                        format!("the key {key:.100} repeats line {first}, and replaces it"),
+                        TemplateYamlError::RepeatedKey {
+                            key: key.to_string(),
+                            first_line: first,
+                        },
                     ));
                 }
             }
             _ => {
-                return Err((
-                    line,
-                    "a key must be text; quote a value that starts with `{{`".into(),
-                ));
+                return Err((line, TemplateYamlError::KeyNotText));
             }
         }
     }
     for other in merged {
         let other = other
             .as_map()
-            .ok_or_else(|| (other.line, "`<<` merges only maps".to_owned()))?;
+            .ok_or((other.line, TemplateYamlError::MergeNotMap))?;
         for (key, value) in other {
             map.entry(key.clone()).or_insert_with(|| value.clone());
         }
@@ -269,25 +330,17 @@ pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
     let options = granit_parser::options! { emit_comments: false };
     let (mut open, mut anchors) = (Vec::<Open>::new(), BTreeMap::<usize, Node>::new());
     let (mut root, mut warnings, mut weight) = (Node::default(), Vec::new(), 0);
-    let too_deep = |line| {
-        (
-            line,
-            format!("values are nested more than {DEPTH_MAX} deep; flatten them"),
-        )
-    };
+    let too_deep = |line| (line, TemplateYamlError::TooDeep);
     for event in Parser::new_from_str_with_options(&with_quoted_hyphens(text), options) {
         let (event, span) = event.map_err(|error| {
-            let (place, mut what) = (error.marker(), error.info().to_string());
-            if let Some(at) = text.lines().position(|line| line.contains('\u{a0}')) {
-                what += &format!(
-                    "; line {} has a no-break space, which YAML does not treat as a space",
-                    at + 1
-                );
-            }
-            (
-                place.line(),
-                format!("invalid YAML or JSON in column {}: {what}", place.col() + 1),
-            )
+            let place = error.marker();
+            let no_break_space = text.lines().position(|line| line.contains('\u{a0}'));
+            let syntax = TemplateYamlError::Syntax {
+                column: place.col() + 1,
+                detail: error.info().to_string(),
+                no_break_space_line: no_break_space.map(|at| at + 1),
+            };
+            (place.line(), syntax)
         })?;
         let (line, is_map) = (span.start.line(), matches!(event, Event::MappingStart(..)));
         let (node, anchor) = match event {
@@ -315,8 +368,8 @@ pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
                 (called(done.function, node), done.anchor)
             }
             Event::Scalar(text, style, anchor, tag) => {
-                if let Some(why) = crate::placeholder::reserved(&text) {
-                    return Err((line, why));
+                if let Some(reason) = crate::placeholder::reserved(&text) {
+                    return Err((line, TemplateYamlError::ReservedText { reason }));
                 }
                 let is_text = tag.as_ref().is_some_and(|tag| {
                     !tag.is_yaml_core_schema() || tag.is_yaml_core_schema_tag("str")
@@ -330,26 +383,16 @@ pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
                 (called(function(tag.as_deref()), node), anchor)
             }
             Event::Alias(anchor) => {
-                let endless = || {
-                    (
-                        line,
-                        "an alias refers to the value that contains it; remove it".to_owned(),
-                    )
-                };
-                let node = anchors.get(&anchor).ok_or_else(endless)?;
+                let node = anchors
+                    .get(&anchor)
+                    .ok_or((line, TemplateYamlError::RecursiveAlias))?;
                 weight += node.weight;
                 (node.clone().at(line), 0)
             }
             _ => continue,
         };
         if weight > WEIGHT_MAX {
-            let limit = WEIGHT_MAX >> 20;
-            return Err((
-                line,
-                format!(
-                    "with its YAML aliases expanded, the template exceeds {limit} MiB; use fewer aliases, or split it"
-                ),
-            ));
+            return Err((line, TemplateYamlError::TooLarge));
         }
         if node.depth + open.len() > DEPTH_MAX {
             return Err(too_deep(line));
@@ -362,10 +405,7 @@ pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
             None if node.is_null() => {}
             None if root.is_null() => root = node,
             None => {
-                return Err((
-                    node.line,
-                    "the file has a second YAML document; keep one".into(),
-                ));
+                return Err((node.line, TemplateYamlError::SecondDocument));
             }
         }
     }

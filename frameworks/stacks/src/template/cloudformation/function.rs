@@ -210,7 +210,10 @@ impl Reader<'_> {
         if text.is_empty() || placeholder::within(text).next().is_some() {
             self.cx.refuse(node.line, "inline code must be text without secrets or values that are known only after apply; pass those in the environment");
         }
-        Some(Part::Inline(name.to_owned(), text.to_owned()))
+        Some(Part::Inline {
+            name: name.to_owned(),
+            text: text.to_owned(),
+        })
     }
 
     /// The local path in `CodeUri`, `Code`, `ContentUri` or `Content`.
