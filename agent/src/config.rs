@@ -6,14 +6,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use allotment_images::Unpacker;
+use allotment_images::unpacker::UnpackerError;
 use allotment_security::Credentials;
 use allotment_types::FaultDomain;
 
 use super::attributes::Attributes;
+use super::core::logs::LogSizeError;
 use super::core::{ExecutorSettings, Oversubscription};
 pub use super::fetcher::{FetcherSettings, Proxies};
 pub use super::isolation::{Capabilities, Isolation, Isolator, IsolatorSettings};
 use super::lifecycle::{Lifecycle, RelayMode};
+use super::offered::UnusableDiskError;
 use super::provisioning::ProvisionSettings;
 
 /// Settings of one agent. [`Config::default`] serves on 127.0.0.1:5051, looks for a master on
@@ -121,7 +124,7 @@ impl LauncherCommand {
     ///
     /// # Errors
     /// Why not, as a clause.
-    pub fn gives_images(&self) -> Result<(), String> {
+    pub fn gives_images(&self) -> Result<(), UnpackerError> {
         self.unpacker().is_ready()
     }
 
@@ -146,7 +149,7 @@ impl Default for LauncherCommand {
 }
 
 /// Why settings do not go together.
-#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// Something that must not be zero.
     #[error("{name} is 0; give it a value such as {example}")]
@@ -194,7 +197,7 @@ pub enum ConfigError {
     },
     /// A PATH or MOUNT disk that cannot be used.
     #[error("resources: {0}")]
-    Disk(String),
+    Disk(UnusableDiskError),
     /// No folder at all.
     #[error("work_dir is empty; specify a directory, or omit it")]
     Folder,
@@ -269,8 +272,8 @@ impl Config {
     ///
     /// # Errors
     /// What is wrong with it, as a clause.
-    pub fn log_size(text: &str) -> Result<u64, String> {
-        super::core::logs::size(text)?.ok_or_else(|| "which sets no limit; omit it".to_owned())
+    pub fn log_size(text: &str) -> Result<u64, LogSizeError> {
+        super::core::logs::size(text)?.ok_or(LogSizeError::Unlimited)
     }
 
     /// Checks that the settings make sense together.
@@ -415,7 +418,7 @@ mod tests {
             let error = config.validate().unwrap_err().to_string();
             assert!(error.contains(&format!("{address:?}")), "{error}");
         }
-        assert_eq!(Config::default().validate(), Ok(()));
+        Config::default().validate().unwrap();
     }
 
     #[test]
@@ -434,13 +437,13 @@ mod tests {
             assert!(error.contains(&format!("advertise is {name:?}")), "{error}");
         }
         for name in ["node-7.example", "10.0.0.7", "::1", "[::1]"] {
-            assert_eq!(with("a", name).validate(), Ok(()), "{name}");
+            assert!(with("a", name).validate().is_ok(), "{name}");
         }
         let config = Config {
             work_dir: PathBuf::new(),
             ..Config::default()
         };
-        assert_eq!(config.validate(), Err(ConfigError::Folder));
+        assert!(matches!(config.validate(), Err(ConfigError::Folder)));
     }
 
     #[test]

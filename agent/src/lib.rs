@@ -29,11 +29,11 @@ pub use allotment_proto::attributes::{self, Attributes};
 pub use config::{Config, ConfigError, Isolation, Isolator, LauncherCommand};
 pub use containerizer::{launcher_main, restore_wrapped_task, unpack_main};
 pub use edge::{
-    EphemeralDir, RunError, Running, StartError, assumed_attributes, cgroup_name, start,
-    within_allocation,
+    CopyMarkerError, EphemeralDir, EventLoopError, RunError, Running, StartError,
+    assumed_attributes, cgroup_name, start, within_allocation,
 };
 pub use fetcher::{FetcherSettings, Proxies};
 pub use isolation::{Capabilities, IsolatorSettings};
 pub use lifecycle::{Lifecycle, RelayMode};
-pub use offered::{Declared, resources};
+pub use offered::{Declared, DiskRootError, ResourcesFlagError, UnusableDiskError, resources};
 pub use provisioning::{PluginPlaces, ProvisionSettings};

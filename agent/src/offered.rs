@@ -3,6 +3,7 @@
 //! The flag has the forms of Mesos': text, JSON, or a file with either.
 
 mod disks;
+mod error;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,6 +12,8 @@ use allotment_proto::convert::resources_from_wire;
 use allotment_proto::{json, mesos};
 use allotment_types::{Name, Resources, text};
 use serde_json::Value;
+
+pub use error::{DiskRootError, ResourcesFlagError, UnusableDiskError};
 
 /// The kinds that an agent can detect.
 const DETECTED: [Name; 4] = [Name::CPUS, Name::MEM, Name::DISK, Name::PORTS];
@@ -34,7 +37,7 @@ impl Declared {
     }
 
     /// Checks the roots of the PATH and MOUNT disks. Blocks.
-    pub(crate) fn check_disks(&self, work_dir: &Path) -> Result<(), String> {
+    pub(crate) fn check_disks(&self, work_dir: &Path) -> Result<(), UnusableDiskError> {
         disks::check_roots(&self.resources, work_dir)
     }
 
@@ -72,45 +75,52 @@ impl Declared {
 ///
 /// # Errors
 /// What is wrong with it and what was meant, as a sentence.
-pub fn resources(setting: &str) -> Result<Declared, String> {
+pub fn resources(setting: &str) -> Result<Declared, ResourcesFlagError> {
     let Some(path) = setting.trim().strip_prefix("file://") else {
         return read(setting);
     };
-    let bytes = std::fs::read(path).map_err(|error| format!("{path} cannot be read: {error}"))?;
-    let text = text::decode(&bytes).map_err(|error| format!("{path}: {error}"))?;
-    read(&text).map_err(|error| format!("{path}: {error}"))
+    let bytes = std::fs::read(path).map_err(|error| ResourcesFlagError::ReadFile {
+        path: path.to_owned(),
+        error,
+    })?;
+    let text = text::decode(&bytes).map_err(|error| ResourcesFlagError::FileEncoding {
+        path: path.to_owned(),
+        error,
+    })?;
+    read(&text).map_err(|error| ResourcesFlagError::InFile {
+        path: path.to_owned(),
+        error: Box::new(error),
+    })
 }
 
-fn read(text: &str) -> Result<Declared, String> {
+fn read(text: &str) -> Result<Declared, ResourcesFlagError> {
     let text = text.trim();
     if !text.starts_with(['[', '{']) {
         // In a file there may be one kind a line.
         let line = crate::gpus::counted(&text.replace('\n', ";"), "/dev".as_ref());
-        let resources = line.parse().map_err(|error| format!("{error}"))?;
+        let resources = line.parse()?;
         let kinds = line
             .split(';')
             .filter_map(|part| part.split_once([':', '(']));
         let kinds = kinds.map(|(name, _)| Name::from(name.trim())).collect();
         return Ok(Declared { resources, kinds });
     }
-    let wrong = |error: &dyn std::fmt::Display| {
-        format!(
-            "it is not a valid JSON list of resources: {error}; write for example \
-             [{{\"name\":\"cpus\",\"type\":\"SCALAR\",\"scalar\":{{\"value\":4}}}}]"
-        )
-    };
-    let value: Value = serde_json::from_str(text).map_err(|error| wrong(&error))?;
+    let value: Value =
+        serde_json::from_str(text).map_err(|error| ResourcesFlagError::JsonSyntax { error })?;
     let list = match value {
         Value::Array(list) => list,
         one => vec![one],
     };
     let wire = list.iter().map(|one| {
         let one = one.to_string();
-        json::decode::<mesos::Resource>(one.as_bytes()).map_err(|error| wrong(&error))
+        json::decode::<mesos::Resource>(one.as_bytes())
+            .map_err(|error| ResourcesFlagError::JsonResource { error })
     });
     let wire = wire.collect::<Result<Vec<_>, _>>()?;
-    let resources = resources_from_wire(&wire).map_err(|error| error.to_string())?;
-    resources.check()?;
+    let resources = resources_from_wire(&wire)?;
+    resources
+        .check()
+        .map_err(|reason| ResourcesFlagError::Implausible { reason })?;
     disks::check_declared(&wire)?;
     let kinds = wire.iter().map(|one| Name::from(one.name.as_str()));
     let kinds = kinds.collect();
@@ -157,7 +167,7 @@ mod tests {
             ("[4]", "not a valid JSON list"),
             ("file:///nowhere/at/all", "/nowhere/at/all cannot be read"),
         ] {
-            let error = resources(setting).unwrap_err();
+            let error = resources(setting).unwrap_err().to_string();
             assert!(error.contains(told), "{setting}: {error}");
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use allotment_proto::mesos::{self, check_info, check_status_info, health_check};
 use allotment_types::Timestamp;
 
-use super::exec::Command;
+use super::exec::{Command, ExecCommandError};
 
 /// Between two probes at least. An interval of 0 means "again at once" (Mesos), which must not keep
 /// the agent from everything else.
@@ -152,11 +152,39 @@ pub(super) struct Findings {
     pub(super) last: Option<mesos::CheckStatusInfo>,
 }
 
+/// Why a check or health check is rejected. The text follows "asks for".
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CheckSpecError {
+    #[error(
+        "a check as user {user:?}; checks run as the task's user, so set the user in the task's \
+         own command"
+    )]
+    OtherUser { user: String },
+    #[error("a health check over {scheme:?}; the scheme must be `http` or `https`")]
+    Scheme { scheme: String },
+    #[error(
+        "a check without a type or without the matching field; set `type` and `command`, `http` \
+         or `tcp`"
+    )]
+    MissingType,
+    #[error("a check whose command {error}")]
+    Command { error: ExecCommandError },
+    #[error(
+        "a check of the invalid path {path:?}; start it with a slash, and use no spaces or \
+         control characters"
+    )]
+    Path { path: String },
+    #[error("a check of port {number}; ports are between 1 and 65535")]
+    Port { number: u32 },
+    #[error("a check with {name} {value}; give 0 or more seconds")]
+    NegativeTime { name: &'static str, value: f64 },
+}
+
 /// The checks that a task asks for.
 ///
 /// # Errors
 /// What cannot be checked, as a clause that follows "asks for".
-pub(super) fn checks(info: &mesos::TaskInfo) -> Result<Vec<Checker>, String> {
+pub(super) fn checks(info: &mesos::TaskInfo) -> Result<Vec<Checker>, CheckSpecError> {
     let check = info.check.as_deref().map(check).transpose()?;
     let health = info.health_check.as_deref().map(health).transpose()?;
     let checks: Vec<Checker> = check.into_iter().chain(health).collect();
@@ -169,16 +197,13 @@ pub(super) fn checks(info: &mesos::TaskInfo) -> Result<Vec<Checker>, String> {
             && let Some(user) = &command.user
             && own != Some(user)
         {
-            return Err(format!(
-                "a check as user {user:?}; checks run as the task's user, so set the user in the \
-                 task's own command"
-            ));
+            return Err(CheckSpecError::OtherUser { user: user.clone() });
         }
     }
     Ok(checks)
 }
 
-fn check(info: &mesos::CheckInfo) -> Result<Checker, String> {
+fn check(info: &mesos::CheckInfo) -> Result<Checker, CheckSpecError> {
     let probe = match (info.r#type(), &info.http, &info.tcp) {
         (check_info::Type::Http, Some(http), _) => {
             http_probe((false, false), http.port, http.path())?
@@ -190,7 +215,7 @@ fn check(info: &mesos::CheckInfo) -> Result<Checker, String> {
         (check_info::Type::Command, ..) => {
             command_probe(info.command.as_ref().map(|command| &command.command))?
         }
-        _ => return Err(NO_TYPE.to_owned()),
+        _ => return Err(CheckSpecError::MissingType),
     };
     let empty = status(&probe, None);
     Ok(Checker {
@@ -206,7 +231,7 @@ fn check(info: &mesos::CheckInfo) -> Result<Checker, String> {
     })
 }
 
-fn health(info: &mesos::HealthCheck) -> Result<Checker, String> {
+fn health(info: &mesos::HealthCheck) -> Result<Checker, CheckSpecError> {
     let ipv6 = |protocol| protocol == mesos::network_info::Protocol::IPv6;
     let probe = match (info.r#type(), &info.http, &info.tcp) {
         (health_check::Type::Http, Some(http), _) => {
@@ -214,9 +239,9 @@ fn health(info: &mesos::HealthCheck) -> Result<Checker, String> {
                 "" | "http" => false,
                 "https" => true,
                 other => {
-                    return Err(format!(
-                        "a health check over {other:?}; the scheme must be `http` or `https`"
-                    ));
+                    return Err(CheckSpecError::Scheme {
+                        scheme: other.to_owned(),
+                    });
                 }
             };
             http_probe((tls, ipv6(http.protocol())), http.port, http.path())?
@@ -226,7 +251,7 @@ fn health(info: &mesos::HealthCheck) -> Result<Checker, String> {
             port: port(tcp.port)?,
         },
         (health_check::Type::Command, ..) => command_probe(info.command.as_ref())?,
-        _ => return Err(NO_TYPE.to_owned()),
+        _ => return Err(CheckSpecError::MissingType),
     };
     let statuses = info.http.as_ref().map(|http| http.statuses.clone());
     Ok(Checker {
@@ -248,22 +273,18 @@ fn health(info: &mesos::HealthCheck) -> Result<Checker, String> {
     })
 }
 
-const NO_TYPE: &str = "a check without a type or without the matching field; set `type` and \
-                       `command`, `http` or `tcp`";
-
-fn command_probe(info: Option<&mesos::CommandInfo>) -> Result<Probe, String> {
-    let command = Command::of(info.ok_or(NO_TYPE)?);
-    let command = command.map_err(|what| format!("a check whose command {what}"))?;
+fn command_probe(info: Option<&mesos::CommandInfo>) -> Result<Probe, CheckSpecError> {
+    let command = Command::of(info.ok_or(CheckSpecError::MissingType)?);
+    let command = command.map_err(|error| CheckSpecError::Command { error })?;
     Ok(Probe::Command(Box::new(command)))
 }
 
-fn http_probe((tls, ipv6): (bool, bool), number: u32, path: &str) -> Result<Probe, String> {
+fn http_probe((tls, ipv6): (bool, bool), number: u32, path: &str) -> Result<Probe, CheckSpecError> {
     let path = if path.is_empty() { "/" } else { path };
     if !path.starts_with('/') || path.contains(|c: char| c.is_control() || c == ' ') {
-        return Err(format!(
-            "a check of the invalid path {path:?}; start it with a slash, and use no spaces or \
-             control characters"
-        ));
+        return Err(CheckSpecError::Path {
+            path: path.to_owned(),
+        });
     }
     Ok(Probe::Http {
         tls,
@@ -273,17 +294,15 @@ fn http_probe((tls, ipv6): (bool, bool), number: u32, path: &str) -> Result<Prob
     })
 }
 
-pub(super) fn port(number: u32) -> Result<u16, String> {
+pub(super) fn port(number: u32) -> Result<u16, CheckSpecError> {
     match u16::try_from(number) {
         Ok(port) if port > 0 => Ok(port),
-        _ => Err(format!(
-            "a check of port {number}; ports are between 1 and 65535"
-        )),
+        _ => Err(CheckSpecError::Port { number }),
     }
 }
 
 /// How long a probe may take; 0 means for ever, as in Mesos.
-fn timeout(value: f64) -> Result<Duration, String> {
+fn timeout(value: f64) -> Result<Duration, CheckSpecError> {
     let timeout = seconds("timeout_seconds", value)?;
     Ok(if timeout.is_zero() {
         Duration::MAX
@@ -293,13 +312,11 @@ fn timeout(value: f64) -> Result<Duration, String> {
 }
 
 /// Reads a time; one that is too long for this machine is for ever.
-fn seconds(name: &str, value: f64) -> Result<Duration, String> {
+fn seconds(name: &'static str, value: f64) -> Result<Duration, CheckSpecError> {
     if value >= 0.0 {
         return Ok(Duration::try_from_secs_f64(value).unwrap_or(Duration::MAX));
     }
-    Err(format!(
-        "a check with {name} {value}; give 0 or more seconds"
-    ))
+    Err(CheckSpecError::NegativeTime { name, value })
 }
 
 impl Checker {

@@ -3,6 +3,8 @@
 //! A record that cannot be understood costs what it said and nothing else: it is reported, and
 //! the rest counts. Where records lie and how they are guarded is left to the edge.
 
+mod error;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_proto::convert::{resources_from_wire, resources_to_wire};
@@ -17,6 +19,7 @@ use super::nested;
 use super::nested::Nesting;
 use super::sandbox::{ContainerId, Owner, SandboxId};
 use super::task::{Host, Hosted};
+pub use error::CheckpointRecordError;
 
 /// The state of an agent as its records tell it.
 #[derive(Debug, Default)]
@@ -75,34 +78,33 @@ impl Checkpoint {
     ///
     /// # Errors
     /// What cannot be understood and what becomes of it, as a sentence.
-    pub fn apply(&mut self, record: Record) -> Result<(), String> {
+    pub fn apply(&mut self, record: Record) -> Result<(), CheckpointRecordError> {
         match record {
             Record::Agent(agent) => {
                 self.boot_id = agent.boot_id;
                 let resources = resources_from_wire(&agent.resources)
-                    .map_err(|error| format!("the checkpointed resources are invalid: {error}"))?;
+                    .map_err(|error| CheckpointRecordError::Resources { error })?;
                 self.resources = Some(resources);
                 let id = agent.agent_id.as_ref().map(AgentId::try_from).transpose();
-                self.agent =
-                    id.map_err(|error| format!("the checkpointed agent id is invalid: {error}"))?;
+                self.agent = id.map_err(|error| CheckpointRecordError::AgentId { error })?;
             }
             Record::Framework(framework) => {
                 let info = framework.framework;
                 let id = info
                     .id
                     .as_ref()
-                    .ok_or("a checkpointed framework has no id; killing its tasks")?;
-                let id = FrameworkId::try_from(id).map_err(|error| error.to_string())?;
+                    .ok_or(CheckpointRecordError::FrameworkWithoutId)?;
+                let id = FrameworkId::try_from(id)?;
                 self.frameworks.insert(id, info);
             }
             Record::Task(task) => {
                 let key = key(&task.framework_id, &task.task.task_id)?;
-                let agent = AgentId::try_from(&task.agent_id).map_err(|error| error.to_string())?;
+                let agent = AgentId::try_from(&task.agent_id)?;
                 let container = ContainerId::parse(&task.container_id).ok_or_else(|| {
-                    format!(
-                        "checkpointed task {} has the invalid container id {:?}; killing it",
-                        key.1, task.container_id
-                    )
+                    CheckpointRecordError::TaskContainerId {
+                        task: key.1.clone(),
+                        container_id: task.container_id.clone(),
+                    }
                 })?;
                 let progress = allot::TaskProgress {
                     framework_id: task.framework_id,
@@ -137,13 +139,12 @@ impl Checkpoint {
             Record::Executor(executor) => {
                 let info = executor.executor;
                 let key = executor_key(&executor.framework_id, &info.executor_id)?;
-                let agent =
-                    AgentId::try_from(&executor.agent_id).map_err(|error| error.to_string())?;
+                let agent = AgentId::try_from(&executor.agent_id)?;
                 let container = ContainerId::parse(&executor.container_id).ok_or_else(|| {
-                    format!(
-                        "checkpointed executor {} has the invalid container id {:?}; killing it",
-                        key.1, executor.container_id
-                    )
+                    CheckpointRecordError::ExecutorContainerId {
+                        executor: key.1.clone(),
+                        container_id: executor.container_id.clone(),
+                    }
                 })?;
                 let saved = SavedExecutor {
                     agent,
@@ -157,11 +158,10 @@ impl Checkpoint {
             Record::ExecutorProgress(progress) => {
                 let key = executor_key(&progress.framework_id, &progress.executor_id)?;
                 let executor = self.executors.get_mut(&key).ok_or_else(|| {
-                    format!(
-                        "the checkpoint refers to executor {} of framework {}, but lacks the \
-                         executor itself; killing it",
-                        key.1, key.0
-                    )
+                    CheckpointRecordError::MissingExecutor {
+                        executor: key.1.clone(),
+                        framework: key.0.clone(),
+                    }
                 })?;
                 executor.progress = Some(progress);
             }
@@ -176,12 +176,8 @@ impl Checkpoint {
             Record::NestedEnded(ended) => {
                 let container = ContainerId::parse(&ended.container_id);
                 let entry = container.and_then(|id| self.nested.get_mut(&id));
-                let entry = entry.ok_or_else(|| {
-                    format!(
-                        "the checkpoint has the exit of nested container {:?}, but lacks the \
-                         container itself; ignoring it",
-                        ended.container_id
-                    )
+                let entry = entry.ok_or_else(|| CheckpointRecordError::MissingNested {
+                    container_id: ended.container_id.clone(),
                 })?;
                 entry.has_ended(ended);
             }
@@ -194,14 +190,13 @@ impl Checkpoint {
         Ok(())
     }
 
-    fn task(&mut self, key: &Key) -> Result<&mut Saved, String> {
-        self.tasks.get_mut(key).ok_or_else(|| {
-            format!(
-                "the checkpoint refers to task {} of framework {}, but lacks the task itself; \
-                 the master will report it as lost",
-                key.1, key.0
-            )
-        })
+    fn task(&mut self, key: &Key) -> Result<&mut Saved, CheckpointRecordError> {
+        self.tasks
+            .get_mut(key)
+            .ok_or_else(|| CheckpointRecordError::MissingTask {
+                task: key.1.clone(),
+                framework: key.0.clone(),
+            })
     }
 
     /// The agent's id, once a master gave it one.
@@ -357,15 +352,19 @@ impl SavedExecutor {
 }
 
 /// What a recorded task runs in.
-fn host(task: &mesos::TaskInfo, group: Option<u64>, parent: Option<&str>) -> Result<Host, String> {
+fn host(
+    task: &mesos::TaskInfo,
+    group: Option<u64>,
+    parent: Option<&str>,
+) -> Result<Host, CheckpointRecordError> {
     let Some(info) = &task.executor else {
         return Ok(Host::Alone);
     };
     let executor = ExecutorId::try_from(&info.executor_id).map_err(|error| {
-        format!(
-            "checkpointed task {} is invalid: {error}",
-            task.task_id.value
-        )
+        CheckpointRecordError::TaskExecutorId {
+            task: task.task_id.value.clone(),
+            error,
+        }
     })?;
     match (is_default(info), group, parent.and_then(ContainerId::parse)) {
         (true, Some(group), Some(parent)) => Ok(Host::Group {
@@ -373,10 +372,9 @@ fn host(task: &mesos::TaskInfo, group: Option<u64>, parent: Option<&str>) -> Res
             group,
             parent,
         }),
-        (true, ..) => Err(format!(
-            "checkpointed task {} has no task group; killing it",
-            task.task_id.value
-        )),
+        (true, ..) => Err(CheckpointRecordError::TaskWithoutGroup {
+            task: task.task_id.value.clone(),
+        }),
         (false, ..) => Ok(Host::Executor(Hosted::new(executor, group))),
     }
 }
@@ -384,11 +382,11 @@ fn host(task: &mesos::TaskInfo, group: Option<u64>, parent: Option<&str>) -> Res
 fn executor_key(
     framework: &mesos::FrameworkId,
     executor: &mesos::ExecutorId,
-) -> Result<ExecutorKey, String> {
+) -> Result<ExecutorKey, CheckpointRecordError> {
     let framework = FrameworkId::try_from(framework)
-        .map_err(|error| format!("a checkpoint record has an invalid framework id: {error}"))?;
+        .map_err(|error| CheckpointRecordError::FrameworkId { error })?;
     let executor = ExecutorId::try_from(executor)
-        .map_err(|error| format!("a checkpoint record has an invalid executor id: {error}"))?;
+        .map_err(|error| CheckpointRecordError::ExecutorId { error })?;
     Ok((framework, executor))
 }
 
@@ -428,10 +426,9 @@ pub(super) fn agent_record(
     })
 }
 
-fn key(framework: &mesos::FrameworkId, task: &mesos::TaskId) -> Result<Key, String> {
+fn key(framework: &mesos::FrameworkId, task: &mesos::TaskId) -> Result<Key, CheckpointRecordError> {
     let framework = FrameworkId::try_from(framework)
-        .map_err(|error| format!("a checkpoint record has an invalid framework id: {error}"))?;
-    let task = TaskId::try_from(task)
-        .map_err(|error| format!("a checkpoint record has an invalid task id: {error}"))?;
+        .map_err(|error| CheckpointRecordError::FrameworkId { error })?;
+    let task = TaskId::try_from(task).map_err(|error| CheckpointRecordError::TaskId { error })?;
     Ok((framework, task))
 }

@@ -4,6 +4,8 @@
 //! Read from `TaskInfo` once and checked; what this agent does not know is refused, never left
 //! out. Whether the agent's isolators can give it is seen where the container is made.
 
+mod error;
+
 use allotment_images::run_options::{VOLUMES_MAX, absolute};
 use allotment_proto::allot::Startup;
 use allotment_proto::mesos;
@@ -16,6 +18,7 @@ pub use super::external::External;
 use super::oversubscription::requests_revocable_cpus;
 use super::shared::SharedPart;
 use crate::isolation::Isolator;
+pub use error::ConfinementError;
 
 /// The longest secret, in bytes.
 const SECRET_LEN_MAX: usize = 1024 * 1024;
@@ -190,7 +193,7 @@ impl Confinement {
     ///
     /// # Errors
     /// A clause that goes after "task x asks for".
-    pub fn of(info: &mesos::TaskInfo) -> Result<Self, String> {
+    pub fn of(info: &mesos::TaskInfo) -> Result<Self, ConfinementError> {
         Self::read(info, Standing::Alone)
     }
 
@@ -198,11 +201,11 @@ impl Confinement {
     ///
     /// # Errors
     /// A clause that goes after "task x asks for".
-    pub fn of_nested(info: &mesos::TaskInfo) -> Result<Self, String> {
+    pub fn of_nested(info: &mesos::TaskInfo) -> Result<Self, ConfinementError> {
         Self::read(info, Standing::Nested)
     }
 
-    fn read(info: &mesos::TaskInfo, standing: Standing) -> Result<Self, String> {
+    fn read(info: &mesos::TaskInfo, standing: Standing) -> Result<Self, ConfinementError> {
         let mut confinement = Self::default();
         confinement.read_limits(info)?;
         confinement.revocable = requests_revocable_cpus(&info.resources);
@@ -210,10 +213,9 @@ impl Confinement {
             confinement.read_container(container, standing)?;
         }
         if confinement.volumes.len() > VOLUMES_MAX {
-            return Err(format!(
-                "{} volumes; the limit is {VOLUMES_MAX}",
-                confinement.volumes.len()
-            ));
+            return Err(ConfinementError::TooManyVolumes {
+                count: confinement.volumes.len(),
+            });
         }
         Ok(confinement)
     }
@@ -271,7 +273,7 @@ impl Confinement {
         wishes
     }
 
-    fn read_limits(&mut self, info: &mesos::TaskInfo) -> Result<(), String> {
+    fn read_limits(&mut self, info: &mesos::TaskInfo) -> Result<(), ConfinementError> {
         let requested = |name: &str| -> f64 {
             let amounts = info.resources.iter().filter(|r| r.name == name);
             amounts.filter_map(|r| Some(r.scalar.as_ref()?.value)).sum()
@@ -279,19 +281,18 @@ impl Confinement {
         for (name, scalar) in &info.limits {
             let (limit, request) = (scalar.value, requested(name));
             if limit.is_nan() || limit < request {
-                return Err(format!(
-                    "a limit of {limit} {name} and a request of {request}; the limit must not be \
-                     below the request"
-                ));
+                return Err(ConfinementError::LimitBelowRequest {
+                    name: name.clone(),
+                    limit,
+                    request,
+                });
             }
             match name.as_str() {
                 "cpus" => self.cpus_limit_milli = Some(scaled(limit, 1000.0)),
                 // The limit itself is the container's memory; see `launch`.
                 "mem" => self.memory_request_bytes = Some(scaled(request, MIB)),
                 _ => {
-                    return Err(format!(
-                        "a limit on {name}; only cpus and mem can have limits, as in Mesos"
-                    ));
+                    return Err(ConfinementError::UnsupportedLimit { name: name.clone() });
                 }
             }
         }
@@ -322,7 +323,7 @@ impl Confinement {
         &mut self,
         container: &mesos::ContainerInfo,
         standing: Standing,
-    ) -> Result<(), String> {
+    ) -> Result<(), ConfinementError> {
         let mut options = docker::options(container)?;
         let of_option = options.volume_driver.take();
         docker::confine(options, self);
@@ -366,15 +367,13 @@ impl Confinement {
         &mut self,
         container: &mesos::ContainerInfo,
         standing: Standing,
-    ) -> Result<(), String> {
+    ) -> Result<(), ConfinementError> {
         if container.shared_volumes.is_some() {
-            return Err("`shared_volumes`; set them on a default executor instead".to_owned());
+            return Err(ConfinementError::SharedVolumesOnTask);
         }
         for mount in &container.shared_mounts {
             if standing == Standing::Alone {
-                return Err(
-                    "`shared_mounts`; launch it in a group of the default executor".to_owned(),
-                );
+                return Err(ConfinementError::SharedMountsOutsideGroup);
             }
             let mode = match mount.read_only() {
                 true => mesos::volume::Mode::Ro,
@@ -393,7 +392,7 @@ impl Confinement {
         container_path: &str,
         read_only: bool,
         place: String,
-    ) -> Result<(), String> {
+    ) -> Result<(), ConfinementError> {
         let mode = if read_only {
             mesos::volume::Mode::Ro
         } else {
@@ -407,11 +406,11 @@ impl Confinement {
         container_path: &str,
         mode: mesos::volume::Mode,
         source: Source,
-    ) -> Result<(), String> {
+    ) -> Result<(), ConfinementError> {
         if !is_inside(container_path.trim_start_matches('/')) {
-            return Err(format!(
-                "a volume at {container_path:?}; give a path without `..`"
-            ));
+            return Err(ConfinementError::ContainerPath {
+                container_path: container_path.to_owned(),
+            });
         }
         self.volumes.push(Volume {
             container_path: container_path.to_owned(),
@@ -422,7 +421,11 @@ impl Confinement {
         Ok(())
     }
 
-    fn read_linux(&mut self, linux: &mesos::LinuxInfo, standing: Standing) -> Result<(), String> {
+    fn read_linux(
+        &mut self,
+        linux: &mesos::LinuxInfo,
+        standing: Standing,
+    ) -> Result<(), ConfinementError> {
         let effective = linux
             .effective_capabilities
             .as_ref()
@@ -434,28 +437,18 @@ impl Confinement {
             (self.effective_capabilities, self.bounding_capabilities)
             && effective & !bounding != 0
         {
-            return Err(
-                "effective capabilities that are not among its bounding capabilities".to_owned(),
-            );
+            return Err(ConfinementError::EffectiveExceedsBounding);
         }
         self.share_pids = linux.share_pid_namespace == Some(true);
         if self.share_pids && standing == Standing::Alone {
-            return Err(
-                "the agent's PID namespace, in which a task's processes cannot be killed together"
-                    .to_owned(),
-            );
+            return Err(ConfinementError::AgentPidNamespace);
         }
         if standing == Standing::Alone && linux.share_cgroups == Some(false) {
-            return Err(
-                "share_cgroups=false, which applies only to tasks in a task group; omit it"
-                    .to_owned(),
-            );
+            return Err(ConfinementError::ShareCgroupsOutsideGroup);
         }
         if let Some(seccomp) = &linux.seccomp {
             if seccomp.profile_name.is_some() {
-                return Err(
-                    "a custom seccomp profile; the agent uses one profile for all tasks".to_owned(),
-                );
+                return Err(ConfinementError::SeccompProfile);
             }
             self.seccomp_unconfined |= seccomp.unconfined == Some(true);
         }
@@ -466,7 +459,7 @@ impl Confinement {
             }
             (IpcMode::Unknown | IpcMode::ShareParent, None) => {}
             (IpcMode::Unknown | IpcMode::ShareParent, Some(_)) => {
-                return Err("a shm_size without ipc_mode PRIVATE".to_owned());
+                return Err(ConfinementError::ShmSizeWithoutPrivateIpc);
             }
         }
         Ok(())
@@ -491,15 +484,17 @@ fn scaled(amount: f64, by: f64) -> u64 {
 }
 
 /// `driver` is the container's `volume_driver`, or empty.
-fn source(volume: &mesos::Volume, standing: Standing, driver: &str) -> Result<Source, String> {
+fn source(
+    volume: &mesos::Volume,
+    standing: Standing,
+    driver: &str,
+) -> Result<Source, ConfinementError> {
     use mesos::volume::source::{Type, sandbox_path};
     if volume.image.is_some() {
-        return Err(
-            "a volume from an image; run the task from it, or specify a directory".to_owned(),
-        );
+        return Err(ConfinementError::ImageVolume);
     }
     let host = |path: &str| {
-        let path = absolute(path).map_err(|why| format!("a host path, but {why}; give one"));
+        let path = absolute(path).map_err(|error| ConfinementError::HostPath { error });
         path.map(Source::Host)
     };
     let sandbox = |path: &str| {
@@ -511,9 +506,9 @@ fn source(volume: &mesos::Volume, standing: Standing, driver: &str) -> Result<So
         if path == "." || is_inside(path) {
             Ok(Source::Sandbox(path.to_owned()))
         } else {
-            Err(format!(
-                "the sandbox path {path:?}; give a relative one without `..`"
-            ))
+            Err(ConfinementError::SandboxPath {
+                path: path.to_owned(),
+            })
         }
     };
     let Some(source) = &volume.source else {
@@ -523,22 +518,23 @@ fn source(volume: &mesos::Volume, standing: Standing, driver: &str) -> Result<So
         } else if driver.is_empty() || path.starts_with('.') || path.contains('/') {
             sandbox(path)
         } else {
-            external::source(driver, path, None)
+            Ok(external::source(driver, path, None)?)
         };
     };
     if let (Type::DockerVolume, Some(own)) = (source.r#type(), &source.docker_volume) {
         let driver = own.driver.as_deref().unwrap_or(driver);
-        return external::source(driver, &own.name, own.driver_options.as_ref());
+        return Ok(external::source(
+            driver,
+            &own.name,
+            own.driver_options.as_ref(),
+        )?);
     }
     match (source.r#type(), &source.host_path, &source.sandbox_path) {
         (Type::HostPath, Some(from), _) => {
             use mesos::mount_propagation::Mode;
             let propagation = from.mount_propagation.as_ref().map(|p| p.mode());
             if propagation == Some(Mode::Bidirectional) {
-                return Err(
-                    "a volume with BIDIRECTIONAL mount propagation, which is not supported"
-                        .to_owned(),
-                );
+                return Err(ConfinementError::BidirectionalPropagation);
             }
             host(&from.path)
         }
@@ -548,32 +544,24 @@ fn source(volume: &mesos::Volume, standing: Standing, driver: &str) -> Result<So
                     sandbox(&from.path)?;
                     return Ok(Source::Parent(from.path.clone()));
                 }
-                return Err(
-                    "a volume from its parent's sandbox, but it has no parent; use SELF".to_owned(),
-                );
+                return Err(ConfinementError::NoParentSandbox);
             }
             sandbox(&from.path)
         }
         (Type::Secret, ..) => {
             let secret = source.secret.as_ref();
             let value = secret.and_then(|secret| secret.value.as_ref());
-            let value = value.ok_or(
-                "a secret without its value; this agent does not resolve secret references, so \
-                 the framework must supply the value",
-            )?;
+            let value = value.ok_or(ConfinementError::SecretWithoutValue)?;
             if value.data.len() > SECRET_LEN_MAX {
-                return Err(format!(
-                    "a secret of {} bytes; the limit is {SECRET_LEN_MAX}",
-                    value.data.len()
-                ));
+                return Err(ConfinementError::SecretTooLarge {
+                    len: value.data.len(),
+                });
             }
             Ok(Source::Secret(value.data.to_vec()))
         }
-        (kind, ..) => Err(format!(
-            "a volume of type {}; only HOST_PATH, SANDBOX_PATH, SECRET and DOCKER_VOLUME are \
-             supported, each with its matching field",
-            kind.as_str_name()
-        )),
+        (kind, ..) => Err(ConfinementError::UnsupportedVolumeType {
+            kind: kind.as_str_name(),
+        }),
     }
 }
 
@@ -584,24 +572,22 @@ pub(crate) fn is_inside(path: &str) -> bool {
 }
 
 /// A name without a folder: nothing above or below the sandbox is read.
-fn input(name: &str) -> Result<String, String> {
+fn input(name: &str) -> Result<String, ConfinementError> {
     if is_inside(name) && !name.contains('/') {
         return Ok(name.to_owned());
     }
-    Err(format!(
-        "standard input from {name:?}; name a file at the top of the sandbox"
-    ))
+    Err(ConfinementError::StdinPath {
+        name: name.to_owned(),
+    })
 }
 
-fn terminal(info: &mesos::TtyInfo) -> Result<Terminal, String> {
+fn terminal(info: &mesos::TtyInfo) -> Result<Terminal, ConfinementError> {
     let size = info.window_size.unwrap_or_default();
     if size.rows > u16::MAX.into() || size.columns > u16::MAX.into() {
-        return Err(format!(
-            "a terminal of {} by {} characters; the limit is {} in each dimension",
-            size.rows,
-            size.columns,
-            u16::MAX
-        ));
+        return Err(ConfinementError::TerminalTooLarge {
+            rows: size.rows,
+            columns: size.columns,
+        });
     }
     Ok(Terminal {
         rows: size.rows,
@@ -609,21 +595,19 @@ fn terminal(info: &mesos::TtyInfo) -> Result<Terminal, String> {
     })
 }
 
-fn capabilities(info: &mesos::CapabilityInfo) -> Result<u64, String> {
+fn capabilities(info: &mesos::CapabilityInfo) -> Result<u64, ConfinementError> {
     info.capabilities.iter().try_fold(0, |bits, number| {
         let linux = number.checked_sub(1000).filter(|n| (0..=40).contains(n));
-        let linux = linux.ok_or_else(|| {
-            format!("capability number {number}, which this agent does not recognize")
-        })?;
+        let linux = linux.ok_or(ConfinementError::UnknownCapability { number: *number })?;
         Ok(bits | 1_u64 << linux)
     })
 }
 
-fn rlimit(limit: &mesos::r_limit_info::RLimit) -> Result<Rlimit, String> {
+fn rlimit(limit: &mesos::r_limit_info::RLimit) -> Result<Rlimit, ConfinementError> {
     let name = limit.r#type().as_str_name();
     let kind = limit.r#type.unwrap_or_default();
     if kind == 0 || mesos::r_limit_info::r_limit::Type::try_from(kind).is_err() {
-        return Err("an rlimit of an unknown type".to_owned());
+        return Err(ConfinementError::UnknownRlimit);
     }
     match (limit.soft, limit.hard) {
         (None, None) => Ok(Rlimit {
@@ -632,11 +616,7 @@ fn rlimit(limit: &mesos::r_limit_info::RLimit) -> Result<Rlimit, String> {
             hard: Confinement::UNLIMITED,
         }),
         (Some(soft), Some(hard)) if soft <= hard => Ok(Rlimit { kind, soft, hard }),
-        (Some(soft), Some(hard)) => Err(format!(
-            "{name} with a soft limit of {soft} above the hard limit of {hard}"
-        )),
-        (Some(_), None) | (None, Some(_)) => Err(format!(
-            "{name} with only one of the soft and hard limits; set both, or neither for no limit"
-        )),
+        (Some(soft), Some(hard)) => Err(ConfinementError::RlimitSoftAboveHard { name, soft, hard }),
+        (Some(_), None) | (None, Some(_)) => Err(ConfinementError::RlimitIncomplete { name }),
     }
 }

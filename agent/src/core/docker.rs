@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use allotment_images::run_options::{self, Ignored, VolumeSource};
+use allotment_images::run_options::{self, Ignored, RunOptionError, VolumeSource};
 use allotment_proto::mesos;
 
 use super::confinement::{Confinement, Rlimit, Source, Volume};
@@ -37,22 +37,42 @@ pub struct Sysctl {
     pub value: String,
 }
 
+/// Why the Docker options of a container are rejected. The text follows "asks for".
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DockerOptionsError {
+    #[error(transparent)]
+    Privileged(RunOptionError),
+    #[error("the parameter {key}={value:?}, but {error}")]
+    Parameter {
+        key: String,
+        value: String,
+        error: Box<RunOptionError>,
+    },
+}
+
 /// Reads the options of a container; none unless its type is DOCKER.
 ///
 /// # Errors
 /// The rejected option and the reason, to follow "asks for".
-pub(super) fn options(container: &mesos::ContainerInfo) -> Result<Options, String> {
+pub(super) fn options(container: &mesos::ContainerInfo) -> Result<Options, DockerOptionsError> {
     let mut options = Options::default();
     let Some(docker) = &container.docker else {
         return Ok(options);
     };
-    options.read("privileged", &docker.privileged().to_string())?;
+    options
+        .read("privileged", &docker.privileged().to_string())
+        .map_err(DockerOptionsError::Privileged)?;
     for mesos::Parameter { key, value } in &docker.parameters {
         if Ignored::of(key, value).is_some() {
             continue;
         }
         let read = options.read(key, value);
-        read.map_err(|why| format!("the parameter {key}={value:?}, but {why}"))?;
+        read.map_err(|error| DockerOptionsError::Parameter {
+            key: key.clone(),
+            value: value.clone(),
+            error: Box::new(error),
+        })?;
     }
     Ok(options)
 }

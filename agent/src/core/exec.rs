@@ -7,7 +7,7 @@ use allotment_types::{ExecutorId, FrameworkId, TaskId};
 use super::executor::{ExecutorKey, Kind, Phase};
 use super::image::SANDBOX;
 use super::launch;
-use super::launch::Launch;
+use super::launch::{EmptyCommandError, EnvVariableError, Launch};
 use super::sandbox::ContainerId;
 use super::task::{Host, Task};
 use super::{Core, Key};
@@ -127,29 +127,48 @@ pub enum NoEntry {
     },
 }
 
+/// Why a command cannot run in an existing container. The text has the command as its subject.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ExecCommandError {
+    #[error(transparent)]
+    Empty(#[from] EmptyCommandError),
+    #[error(transparent)]
+    Variable(#[from] EnvVariableError),
+    #[error("has a wrapper, which only tasks and executors may have; omit it")]
+    Wrapper,
+    #[error("has URIs, which only tasks may have; fetch them for the task")]
+    Uris,
+    #[error(
+        "has {n_arguments} arguments and {n_variables} variables; the limit is {ARGUMENTS_MAX} in \
+         total"
+    )]
+    TooLarge {
+        n_arguments: usize,
+        n_variables: usize,
+    },
+}
+
 impl Command {
     /// Reads a command of Mesos'.
     ///
     /// # Errors
     /// What is wrong with it, as a clause with the command as its subject.
-    pub fn of(info: &mesos::CommandInfo) -> Result<Self, String> {
+    pub fn of(info: &mesos::CommandInfo) -> Result<Self, ExecCommandError> {
         let (program, argv) = launch::program(info)?;
         if !info.wrapper.is_empty() {
-            return Err(
-                "has a wrapper, which only tasks and executors may have; omit it".to_owned(),
-            );
+            return Err(ExecCommandError::Wrapper);
         }
         if !info.uris.is_empty() {
-            return Err("has URIs, which only tasks may have; fetch them for the task".to_owned());
+            return Err(ExecCommandError::Uris);
         }
         let given = info.environment.iter().flat_map(|e| &e.variables);
         let environment = given.map(launch::variable).collect::<Result<Vec<_>, _>>()?;
         if argv.len() + environment.len() > ARGUMENTS_MAX {
-            return Err(format!(
-                "has {} arguments and {} variables; the limit is {ARGUMENTS_MAX} in total",
-                argv.len(),
-                environment.len()
-            ));
+            return Err(ExecCommandError::TooLarge {
+                n_arguments: argv.len(),
+                n_variables: environment.len(),
+            });
         }
         Ok(Self {
             program,

@@ -25,6 +25,24 @@ pub struct External {
     pub options: BTreeMap<String, String>,
 }
 
+/// Why the description of a Docker or DVDI volume is rejected.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ExternalVolumeError {
+    #[error("`driver_options` for the local volume {name:?}; omit them, or name a `driver`")]
+    LocalOptions { name: String },
+    #[error("the local volume {name:?}; use a name of up to 200 letters, digits and `_.-`")]
+    LocalName { name: String },
+    #[error("the volume driver {driver:?}, which is not a valid plugin name")]
+    DriverName { driver: String },
+    #[error("a volume of {driver} without a name; set one")]
+    MissingName { driver: String },
+    #[error("{driver:?} is not a valid volume plugin name")]
+    DvdiDriverName { driver: String },
+    #[error("the volume {name:?} cannot be mounted at {path:?}; give a path without `..`")]
+    DvdiContainerPath { name: String, path: String },
+}
+
 impl Launch {
     /// Whether a plugin may have to be asked before it starts.
     pub(crate) fn has_external_volumes(&self) -> bool {
@@ -41,7 +59,7 @@ pub(super) fn source(
     driver: &str,
     name: &str,
     options: Option<&mesos::Parameters>,
-) -> Result<Source, String> {
+) -> Result<Source, ExternalVolumeError> {
     let options = options.map_or(&[][..], |options| &options.parameter);
     if ["", "local"].contains(&driver) {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
@@ -50,21 +68,23 @@ pub(super) fn source(
             && name.chars().all(is_allowed);
         return match (is_name, options) {
             (true, []) => Ok(Source::Named(name.to_owned())),
-            (true, _) => Err(format!(
-                "`driver_options` for the local volume {name:?}; omit them, or name a `driver`"
-            )),
-            (false, _) => Err(format!(
-                "the local volume {name:?}; use a name of up to 200 letters, digits and `_.-`"
-            )),
+            (true, _) => Err(ExternalVolumeError::LocalOptions {
+                name: name.to_owned(),
+            }),
+            (false, _) => Err(ExternalVolumeError::LocalName {
+                name: name.to_owned(),
+            }),
         };
     }
     if !is_inside(driver) {
-        return Err(format!(
-            "the volume driver {driver:?}, which is not a valid plugin name"
-        ));
+        return Err(ExternalVolumeError::DriverName {
+            driver: driver.to_owned(),
+        });
     }
     if name.is_empty() {
-        return Err(format!("a volume of {driver} without a name; set one"));
+        return Err(ExternalVolumeError::MissingName {
+            driver: driver.to_owned(),
+        });
     }
     let options = options
         .iter()
@@ -84,7 +104,7 @@ fn any(environment: &[(String, String)]) -> bool {
 }
 
 /// The volumes that an environment names, or what is wrong with one.
-pub(crate) fn of(environment: &[(String, String)]) -> Result<Vec<Volume>, String> {
+pub(crate) fn of(environment: &[(String, String)]) -> Result<Vec<Volume>, ExternalVolumeError> {
     let mut volumes = Vec::new();
     for digit in ["", "1", "2", "3", "4", "5", "6", "7", "8", "9"] {
         let get = |what: &str| {
@@ -100,13 +120,16 @@ pub(crate) fn of(environment: &[(String, String)]) -> Result<Vec<Volume>, String
         let driver = get("DRIVER").unwrap_or("rexray");
         // Managed plugins have names such as `vieux/sshfs`.
         if !is_inside(driver) {
-            return Err(format!("{driver:?} is not a valid volume plugin name"));
+            return Err(ExternalVolumeError::DvdiDriverName {
+                driver: driver.to_owned(),
+            });
         }
         let path = get("CONTAINERPATH").unwrap_or(name);
         if !is_inside(path.trim_start_matches('/')) {
-            return Err(format!(
-                "the volume {name:?} cannot be mounted at {path:?}; give a path without `..`"
-            ));
+            return Err(ExternalVolumeError::DvdiContainerPath {
+                name: name.to_owned(),
+                path: path.to_owned(),
+            });
         }
         let options = get("OPTS").unwrap_or_default().split(',');
         let options = options.filter_map(|option| option.split_once('='));

@@ -8,7 +8,7 @@
 
 use std::net::IpAddr;
 
-use allotment_proto::convert::resources_from_wire;
+use allotment_proto::convert::{ResourceError, resources_from_wire};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_types::{AgentId, ExecutorId, Resources, TaskId, Timestamp};
@@ -19,7 +19,7 @@ use super::executors::Launcher;
 use super::launch;
 use super::launch::{GroupRun, Launch, Refusal};
 use super::lifecycle;
-use super::network::Network;
+use super::network::{Network, NetworkRequestError};
 use super::sandbox::ContainerId;
 use super::task::{Host, Kill, Task, Why};
 use super::volumes;
@@ -37,7 +37,8 @@ impl Core {
         step: &mut Step,
     ) {
         self.name_gpus(tasks.iter_mut().map(|(_, task)| task));
-        let completed = lifecycle::complete_group(&mut tasks).map_err(invalid);
+        let completed =
+            lifecycle::complete_group(&mut tasks).map_err(|error| invalid(error.to_string()));
         match completed.and_then(|()| self.plan_group(from, info, &tasks)) {
             Ok((key, own, run, launches)) => {
                 if let Some(own) = own {
@@ -315,7 +316,10 @@ impl Launch {
 }
 
 /// The executor's network, if it has one of its own: tasks that name none are in it together.
-fn shared_network(info: &mesos::ExecutorInfo, run: &GroupRun) -> Result<Option<Network>, String> {
+fn shared_network(
+    info: &mesos::ExecutorInfo,
+    run: &GroupRun,
+) -> Result<Option<Network>, NetworkRequestError> {
     let Some(container) = &info.container else {
         return Ok(None);
     };
@@ -324,11 +328,20 @@ fn shared_network(info: &mesos::ExecutorInfo, run: &GroupRun) -> Result<Option<N
     Ok(network.own.is_some().then_some(network))
 }
 
+/// Why the ports that a default executor publishes are rejected.
+#[derive(Debug, thiserror::Error)]
+enum GroupPortsError {
+    #[error(transparent)]
+    Network(#[from] NetworkRequestError),
+    #[error(transparent)]
+    Resources(#[from] ResourceError),
+}
+
 /// The ports that the executor's network publishes must be its own or its tasks'.
 fn check_ports(
     info: &mesos::ExecutorInfo,
     tasks: &[(TaskId, mesos::TaskInfo)],
-) -> Result<(), String> {
+) -> Result<(), GroupPortsError> {
     let Some(container) = &info.container else {
         return Ok(());
     };
@@ -339,9 +352,9 @@ fn check_ports(
         .map(|(_, task)| &task.resources)
         .chain([&info.resources])
     {
-        held.add(&resources_from_wire(resources).map_err(|error| error.to_string())?);
+        held.add(&resources_from_wire(resources)?);
     }
-    network.check_ports(&held.ports())
+    Ok(network.check_ports(&held.ports())?)
 }
 
 fn invalid(message: String) -> Refusal {

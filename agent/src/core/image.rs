@@ -2,12 +2,14 @@
 
 use std::fmt;
 
+use allotment_images::name::NameError;
+use allotment_images::run_options::RunOptionError;
 use allotment_images::{Name, apptainer};
 use allotment_proto::mesos;
 use serde_json::json;
 
-use super::docker::{self, Sysctl, Tmpfs};
-use super::network::Network;
+use super::docker::{self, DockerOptionsError, Sysctl, Tmpfs};
+use super::network::{Network, NetworkRequestError};
 
 /// Where a container with an image finds its sandbox, as in Mesos.
 pub const SANDBOX: &str = "/mnt/mesos/sandbox";
@@ -71,6 +73,35 @@ pub struct Image {
     pub devices: Vec<(String, String)>,
 }
 
+/// Why the image or network of a container is rejected. The text follows "asks for".
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ImageRequestError {
+    #[error(transparent)]
+    Docker(#[from] DockerOptionsError),
+    #[error(transparent)]
+    Network(#[from] NetworkRequestError),
+    #[error("a sysctl, but {error}")]
+    Sysctl { error: RunOptionError },
+    #[error(
+        "`docker.port_mappings` on the host's network, where ports cannot be mapped; use the \
+         network BRIDGE or USER"
+    )]
+    PortMappingOnHost,
+    #[error("an image, but {error}")]
+    ImageName { error: NameError },
+    #[error("a `pull_config` without `docker`; use `mesos.image.docker.config`")]
+    PullConfigWithoutDocker,
+    #[error("an image that is not a Docker or OCI image; specify one in image.docker.name")]
+    UnsupportedImageType,
+    #[error("an image with registry credentials of {len} bytes; the limit is {LOGIN_LEN_MAX}")]
+    CredentialsTooLarge { len: usize },
+    #[error(
+        "an image with registry credentials by reference; pass them by value, or give the agent a \
+         config.json (--docker-config)"
+    )]
+    CredentialsByReference,
+}
+
 /// What a container asks for beyond the machine's own files and network.
 #[derive(Debug, Default)]
 pub(super) struct Surroundings {
@@ -89,7 +120,7 @@ impl Surroundings {
         container: Option<&mesos::ContainerInfo>,
         command: &mesos::CommandInfo,
         default_executor: Option<&mesos::ExecutorInfo>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ImageRequestError> {
         let Some(container) = container else {
             return Ok(Self::default());
         };
@@ -97,14 +128,10 @@ impl Surroundings {
         let network = Network::of(container, &options)?;
         let is_apart = network.own.is_some() || default_executor.is_some_and(Network::is_shared_by);
         let sysctls = options.check_sysctls(is_apart);
-        sysctls.map_err(|why| format!("a sysctl, but {why}"))?;
+        sysctls.map_err(|error| ImageRequestError::Sysctl { error })?;
         let mut mappings = container.docker.iter().flat_map(|d| &d.port_mappings);
         if network.own.is_none() && mappings.any(|port| port.host_port != port.container_port) {
-            return Err(
-                "`docker.port_mappings` on the host's network, where ports cannot be mapped; use \
-                 the network BRIDGE or USER"
-                    .to_owned(),
-            );
+            return Err(ImageRequestError::PortMappingOnHost);
         }
         let Some((name, anew, login)) = named(container)? else {
             return Ok(Self {
@@ -122,7 +149,7 @@ impl Surroundings {
         } else {
             let name = name
                 .parse()
-                .map_err(|error| format!("an image, but {error}"))?;
+                .map_err(|error| ImageRequestError::ImageName { error })?;
             ImageName::Registry(name)
         };
         let image = Image {
@@ -158,22 +185,19 @@ impl Surroundings {
 /// The name of the image, whether it is asked for again, and a login for it.
 type Named<'a> = (&'a str, bool, Option<Vec<u8>>);
 
-fn named(container: &mesos::ContainerInfo) -> Result<Option<Named<'_>>, String> {
+fn named(container: &mesos::ContainerInfo) -> Result<Option<Named<'_>>, ImageRequestError> {
     if let Some(docker) = &container.docker {
         let login = container.pull_config.as_deref().map(login_in).transpose()?;
         return Ok(Some((&docker.image, docker.force_pull_image(), login)));
     }
     if container.pull_config.is_some() {
-        return Err("a `pull_config` without `docker`; use `mesos.image.docker.config`".to_owned());
+        return Err(ImageRequestError::PullConfigWithoutDocker);
     }
     let Some(image) = container.mesos.as_ref().and_then(|m| m.image.as_ref()) else {
         return Ok(None);
     };
     let Some(docker) = &image.docker else {
-        return Err(
-            "an image that is not a Docker or OCI image; specify one in image.docker.name"
-                .to_owned(),
-        );
+        return Err(ImageRequestError::UnsupportedImageType);
     };
     let login = match &docker.config {
         None => (docker.credential.as_deref()).and_then(|own| config_of(&docker.name, own)),
@@ -183,18 +207,15 @@ fn named(container: &mesos::ContainerInfo) -> Result<Option<Named<'_>>, String> 
 }
 
 /// The `config.json` in a secret.
-fn login_in(secret: &mesos::Secret) -> Result<Vec<u8>, String> {
+fn login_in(secret: &mesos::Secret) -> Result<Vec<u8>, ImageRequestError> {
     match &secret.value {
-        Some(value) if value.data.len() > LOGIN_LEN_MAX => Err(format!(
-            "an image with registry credentials of {} bytes; the limit is {LOGIN_LEN_MAX}",
-            value.data.len()
-        )),
+        Some(value) if value.data.len() > LOGIN_LEN_MAX => {
+            Err(ImageRequestError::CredentialsTooLarge {
+                len: value.data.len(),
+            })
+        }
         Some(value) => Ok(value.data.to_vec()),
-        None => Err(
-            "an image with registry credentials by reference; pass them by value, or give the \
-             agent a config.json (--docker-config)"
-                .to_owned(),
-        ),
+        None => Err(ImageRequestError::CredentialsByReference),
     }
 }
 

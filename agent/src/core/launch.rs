@@ -96,6 +96,28 @@ pub struct Refusal {
     pub(super) message: String,
 }
 
+/// A command names nothing to run. The text has the task or command as its subject.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EmptyCommandError {
+    #[error("has an empty shell command; set CommandInfo.value")]
+    Shell,
+    #[error("names no program; set CommandInfo.value, or use a shell command")]
+    Program,
+}
+
+/// Why an environment variable is rejected. It never contains the value.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EnvVariableError {
+    #[error("variable {name:?} {why}")]
+    Value { name: String, why: &'static str },
+    #[error("variable {name:?} configures the agent and cannot be a secret; give it a `value`")]
+    SecretSetting { name: String },
+    #[error("variable {name:?} has an invalid name; a name must not be empty or contain `=`")]
+    InvalidName { name: String },
+}
+
 /// The default executor's run that a task's container belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct GroupRun {
@@ -130,7 +152,9 @@ pub(super) fn plan(
     check::checks(info).map_err(|what| invalid(format!("asks for {what}")))?;
     match (lifecycle_of(info), run) {
         (None, _) => {}
-        (Some(lifecycle), Some(_)) => drop(Spec::of(lifecycle).map_err(invalid)?),
+        (Some(lifecycle), Some(_)) => {
+            Spec::of(lifecycle).map_err(|error| invalid(error.to_string()))?;
+        }
         (Some(_), None) => {
             let why = "has a lifecycle outside a group; use LAUNCH_GROUP with the default executor";
             return Err(invalid(why.to_owned()));
@@ -520,18 +544,20 @@ fn refuse_negative(name: &str, time: Option<&mesos::DurationInfo>) -> Result<(),
 }
 
 /// Program and argv of a command, with or without a shell.
-pub(super) fn program(command: &mesos::CommandInfo) -> Result<(String, Vec<String>), &'static str> {
+pub(super) fn program(
+    command: &mesos::CommandInfo,
+) -> Result<(String, Vec<String>), EmptyCommandError> {
     let value = command.value.clone().unwrap_or_default();
     // proto2's default: true.
     if command.shell() {
         if value.is_empty() {
-            return Err("has an empty shell command; set CommandInfo.value");
+            return Err(EmptyCommandError::Shell);
         }
         let argv = vec!["sh".to_owned(), "-c".to_owned(), value];
         return Ok(("/bin/sh".to_owned(), argv));
     }
     if value.is_empty() {
-        return Err("names no program; set CommandInfo.value, or use a shell command");
+        return Err(EmptyCommandError::Program);
     }
     let argv = if command.arguments.is_empty() {
         vec![value.clone()]
@@ -551,7 +577,7 @@ fn environment(
         &mesos::CommandInfo,
         impl Iterator<Item = (String, String)>,
     ),
-) -> Result<Vec<(String, String)>, String> {
+) -> Result<Vec<(String, String)>, EnvVariableError> {
     let (host, port) = &settings.address;
     let endpoint = format!("{host}:{port}");
     let general = [
@@ -590,21 +616,20 @@ fn environment(
 /// Name and value of a variable. The value may be a secret, and belongs in no log or message.
 pub(super) fn variable(
     variable: &mesos::environment::Variable,
-) -> Result<(String, String), String> {
+) -> Result<(String, String), EnvVariableError> {
     let name = &variable.name;
-    let value = variable_from_wire(variable).map_err(|why| format!("variable {name:?} {why}"))?;
+    let value = variable_from_wire(variable).map_err(|why| EnvVariableError::Value {
+        name: name.clone(),
+        why,
+    })?;
     // The agent reads these itself, and quotes them in errors. Plugin options may hold a password.
     let is_setting = name.starts_with("CONTAINER_LOGGER_")
         || (name.starts_with("DVDI_VOLUME_") && !name.starts_with("DVDI_VOLUME_OPTS"));
     if is_setting && variable.secret.is_some() {
-        return Err(format!(
-            "variable {name:?} configures the agent and cannot be a secret; give it a `value`"
-        ));
+        return Err(EnvVariableError::SecretSetting { name: name.clone() });
     }
     if name.is_empty() || name.contains(['=', '\0']) {
-        return Err(format!(
-            "variable {name:?} has an invalid name; a name must not be empty or contain `=`"
-        ));
+        return Err(EnvVariableError::InvalidName { name: name.clone() });
     }
     Ok((name.clone(), value.to_owned()))
 }

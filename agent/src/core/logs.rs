@@ -29,6 +29,34 @@ pub struct LogBounds {
     pub stderr: LogBound,
 }
 
+/// Why the size limit of a log is rejected. The text follows the rejected value.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LogSizeError {
+    #[error("which is not a valid size; write for example 512KB, 10MB or 1GB")]
+    Malformed,
+    #[error("which is too small; give at least {SIZE_MIN}B, or 0B for no limit")]
+    TooSmall,
+    #[error("which sets no limit; omit it")]
+    Unlimited,
+}
+
+/// Why a `CONTAINER_LOGGER_*` variable is rejected.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LogVariableError {
+    #[error("{name} is {text:?}, {error}")]
+    Size {
+        name: String,
+        text: String,
+        error: LogSizeError,
+    },
+    #[error(
+        "{name} is {text:?}, but this agent supports only `rotate N` with N up to {FILES_MAX}; \
+         remove the other options"
+    )]
+    RotateOptions { name: String, text: String },
+}
+
 impl LogBounds {
     /// Whether anything is bounded.
     pub const fn are_set(&self) -> bool {
@@ -51,24 +79,26 @@ impl super::Launch {
 pub(super) fn bounds(
     default: LogBound,
     environment: &[(String, String)],
-) -> Result<LogBounds, String> {
+) -> Result<LogBounds, LogVariableError> {
     let get = |name: &str| {
         let found = environment.iter().rev().find(|(set, _)| set == name);
         found.map(|(_, value)| value.as_str())
     };
-    let bound = |stream: &str| -> Result<LogBound, String> {
+    let bound = |stream: &str| -> Result<LogBound, LogVariableError> {
         let mut bound = default;
         let name = format!("CONTAINER_LOGGER_MAX_{stream}_SIZE");
         if let Some(text) = get(&name) {
-            bound.size_max = size(text).map_err(|why| format!("{name} is {text:?}, {why}"))?;
+            bound.size_max = size(text).map_err(|error| LogVariableError::Size {
+                name,
+                text: text.to_owned(),
+                error,
+            })?;
         }
         let name = format!("CONTAINER_LOGGER_LOGROTATE_{stream}_OPTIONS");
         if let Some(text) = get(&name) {
-            bound.files_max = files(text).ok_or_else(|| {
-                format!(
-                    "{name} is {text:?}, but this agent supports only `rotate N` with N up to \
-                     {FILES_MAX}; remove the other options"
-                )
+            bound.files_max = files(text).ok_or_else(|| LogVariableError::RotateOptions {
+                name,
+                text: text.to_owned(),
             })?;
         }
         Ok(bound)
@@ -80,13 +110,10 @@ pub(super) fn bounds(
 }
 
 /// Reads `10MB` in steps of 1024, as Mesos does; `None` for zero.
-pub(crate) fn size(text: &str) -> Result<Option<u64>, String> {
-    let wrong = "which is not a valid size; write for example 512KB, 10MB or 1GB";
-    match allotment_types::resources::bytes(text).ok_or_else(|| wrong.to_owned())? {
+pub(crate) fn size(text: &str) -> Result<Option<u64>, LogSizeError> {
+    match allotment_types::resources::bytes(text).ok_or(LogSizeError::Malformed)? {
         0 => Ok(None),
-        1..SIZE_MIN => Err(format!(
-            "which is too small; give at least {SIZE_MIN}B, or 0B for no limit"
-        )),
+        1..SIZE_MIN => Err(LogSizeError::TooSmall),
         bytes => Ok(Some(bytes)),
     }
 }
@@ -108,7 +135,7 @@ mod tests {
         files_max: 9,
     };
 
-    fn of(variables: &[(&str, &str)]) -> Result<LogBounds, String> {
+    fn of(variables: &[(&str, &str)]) -> Result<LogBounds, LogVariableError> {
         let environment: Vec<(String, String)> = variables
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
@@ -148,7 +175,7 @@ mod tests {
             ),
             ("CONTAINER_LOGGER_LOGROTATE_STDOUT_OPTIONS", "rotate 1001"),
         ] {
-            let error = of(&[(name, value)]).unwrap_err();
+            let error = of(&[(name, value)]).unwrap_err().to_string();
             assert!(
                 error.contains(name) && error.contains(&format!("{value:?}")),
                 "{error}"

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use allotment_proto::{allot, mesos};
 
+use super::checkpoint::CheckpointRecordError;
 use super::exec::{Command, NoEntry};
 use super::executors::wait_status;
 use super::image::SANDBOX;
@@ -159,14 +160,13 @@ impl Entry {
     }
 
     /// Reads what an earlier run wrote down.
-    pub(super) fn recovered(saved: allot::NestedCheckpoint) -> Result<(ContainerId, Self), String> {
+    pub(super) fn recovered(
+        saved: allot::NestedCheckpoint,
+    ) -> Result<(ContainerId, Self), CheckpointRecordError> {
         let id = |text: &str| {
-            ContainerId::parse(text).ok_or_else(|| {
-                format!(
-                    "checkpointed nested container {} has the invalid container id {text:?}; \
-                     killing it",
-                    saved.path.join("/")
-                )
+            ContainerId::parse(text).ok_or_else(|| CheckpointRecordError::NestedContainerId {
+                path: saved.path.join("/"),
+                container_id: text.to_owned(),
             })
         };
         let entry = Self {

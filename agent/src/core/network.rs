@@ -1,5 +1,7 @@
 //! What a task says of its network.
 
+mod error;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_images::run_options::Publish;
@@ -10,6 +12,7 @@ use allotment_proto::network::{CLOSED, SEARCH};
 use allotment_types::Ranges;
 
 use super::docker::Options;
+pub(super) use error::NetworkRequestError;
 
 /// The name under which Mesos' operators configure what we have built in.
 const MESOS_BRIDGE: &str = "mesos-bridge";
@@ -48,11 +51,14 @@ impl Network {
     ///
     /// # Errors
     /// What cannot be had, to follow "asks for".
-    pub(super) fn of(container: &mesos::ContainerInfo, options: &Options) -> Result<Self, String> {
+    pub(super) fn of(
+        container: &mesos::ContainerInfo,
+        options: &Options,
+    ) -> Result<Self, NetworkRequestError> {
         let info = match &container.network_infos[..] {
             [] => None,
             [info] => Some(info),
-            more => return Err(format!("{} networks; the limit is 1", more.len())),
+            more => return Err(NetworkRequestError::TooManyNetworks { count: more.len() }),
         };
         let named = info.map(|info| info.name.as_deref().unwrap_or("bridge"));
         let own = match (&options.network, &container.docker) {
@@ -62,7 +68,7 @@ impl Network {
                 docker_info::Network::Bridge => Some(Kind::Bridge),
                 docker_info::Network::None => Some(Kind::None),
                 docker_info::Network::Host | docker_info::Network::User => {
-                    named_kind(named.ok_or("a network of type USER without a name")?)
+                    named_kind(named.ok_or(NetworkRequestError::UnnamedUserNetwork)?)
                 }
             },
             (None, None) => named.and_then(named_kind),
@@ -84,13 +90,13 @@ impl Network {
         }
         let ports = restricted(&ports, &options.publish)?;
         if own == Some(Kind::None) && !ports.is_empty() {
-            return Err("published ports without a network; use the bridge network".to_owned());
+            return Err(NetworkRequestError::PortsWithoutNetwork);
         }
         if info.is_some_and(|info| {
             let mut addresses = info.ip_addresses.iter();
             addresses.any(|address| address.ip_address.is_some())
         }) {
-            return Err("a specific IP address; omit it to have one assigned".to_owned());
+            return Err(NetworkRequestError::FixedAddress);
         }
         let hostname = container
             .hostname
@@ -98,7 +104,10 @@ impl Network {
             .or_else(|| options.hostname.clone());
         if let Some(name) = &hostname {
             let checked = allotment_images::run_options::hostname(name);
-            checked.map_err(|why| format!("the host name {name:?}, but {why}"))?;
+            checked.map_err(|error| NetworkRequestError::Hostname {
+                name: name.clone(),
+                error,
+            })?;
         }
         let labels = info.iter().flat_map(|info| &info.labels);
         let labels = labels.flat_map(|labels| &labels.labels);
@@ -131,7 +140,7 @@ impl Network {
         &mut self,
         task: &mesos::TaskInfo,
         role: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), NetworkRequestError> {
         let label = |key: &str| {
             let mut labels = task.labels.iter().flat_map(|labels| &labels.labels);
             labels
@@ -144,21 +153,23 @@ impl Network {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         let is_invalid = |domain: &&String| domain.len() > 253 || !domain.bytes().all(is_plain);
         if let Some(domain) = self.scope.search.iter().find(is_invalid) {
-            return Err(format!(
-                "the search domain {domain:?} in the label {SEARCH}; use up to 253 letters, \
-                 digits, dots, hyphens and underscores"
-            ));
+            return Err(NetworkRequestError::SearchDomain {
+                domain: domain.clone(),
+            });
         }
         if self.scope.search.len() > SEARCH_DOMAINS_MAX {
-            return Err(format!(
-                "{} search domains in the label {SEARCH}; the limit is {SEARCH_DOMAINS_MAX}",
-                self.scope.search.len()
-            ));
+            return Err(NetworkRequestError::TooManySearchDomains {
+                count: self.scope.search.len(),
+            });
         }
         self.scope.closed_for = match label(CLOSED) {
             None | Some("false") => None,
             Some("true") => role.split('/').next().map(str::to_owned),
-            Some(other) => return Err(format!("the label {CLOSED}={other}; use true or false")),
+            Some(other) => {
+                return Err(NetworkRequestError::ClosedLabel {
+                    value: other.to_owned(),
+                });
+            }
         };
         self.resolves_names = self.own == Some(Kind::Bridge)
             || task.discovery.is_some()
@@ -187,18 +198,17 @@ impl Network {
     ///
     /// # Errors
     /// Which is not, to follow "asks for".
-    pub(super) fn check_ports(&self, held: &Ranges) -> Result<(), String> {
+    pub(super) fn check_ports(&self, held: &Ranges) -> Result<(), NetworkRequestError> {
         let is_foreign = |port: &&PortMapping| {
             let port = u64::from(port.host_port);
             !held.contains(&Ranges::new([(port, port)]))
         };
         match self.ports.iter().find(is_foreign) {
             None => Ok(()),
-            Some(port) => Err(format!(
-                "host port {}, which is not among its resources (ports: {held}); take it from \
-                 the offer",
-                port.host_port
-            )),
+            Some(port) => Err(NetworkRequestError::PortNotHeld {
+                port: port.host_port,
+                held: held.clone(),
+            }),
         }
     }
 }
@@ -213,18 +223,22 @@ fn named_kind(name: &str) -> Option<Kind> {
     }
 }
 
-fn port(host: u32, inside: u32, protocol: Option<&str>) -> Result<PortMapping, String> {
+fn port(
+    host: u32,
+    inside: u32,
+    protocol: Option<&str>,
+) -> Result<PortMapping, NetworkRequestError> {
     let number = |port: u32| match u16::try_from(port) {
         Ok(port) if port > 0 => Ok(port),
-        _ => Err(format!("port {port}, which is not a valid port")),
+        _ => Err(NetworkRequestError::InvalidPort { port }),
     };
     let protocol = match protocol.map(str::to_ascii_lowercase).as_deref() {
         None | Some("" | "tcp") => Protocol::Tcp,
         Some("udp") => Protocol::Udp,
         Some(other) => {
-            return Err(format!(
-                "a {other} port; only tcp and udp ports can be published"
-            ));
+            return Err(NetworkRequestError::UnsupportedProtocol {
+                protocol: other.to_owned(),
+            });
         }
     };
     Ok(PortMapping {
@@ -242,10 +256,15 @@ fn matches(publish: &Publish, port: &PortMapping) -> bool {
 
 /// `ports`, each restricted to the host addresses that the `publish` parameters give it.
 /// Parameters that name a mapping's host port take precedence over those that name none.
-fn restricted(ports: &[PortMapping], parameters: &[Publish]) -> Result<Vec<PortMapping>, String> {
+fn restricted(
+    ports: &[PortMapping],
+    parameters: &[Publish],
+) -> Result<Vec<PortMapping>, NetworkRequestError> {
     let is_unmatched = |publish: &&Publish| !ports.iter().any(|port| matches(publish, port));
     if let Some(publish) = parameters.iter().find(is_unmatched) {
-        return Err(format!("a published port, but {}", publish.unmatched()));
+        return Err(NetworkRequestError::UnmatchedPublish {
+            publish: publish.clone(),
+        });
     }
     let mut all = Vec::new();
     for port in ports {
@@ -272,9 +291,9 @@ fn restricted(ports: &[PortMapping], parameters: &[Publish]) -> Result<Vec<PortM
 mod tests {
     use super::*;
 
-    fn of(container: mesos::ContainerInfo) -> Result<Network, String> {
+    fn of(container: mesos::ContainerInfo) -> anyhow::Result<Network> {
         let options = crate::core::docker::options(&container)?;
-        Network::of(&container, &options)
+        Ok(Network::of(&container, &options)?)
     }
 
     fn docker(network: docker_info::Network) -> mesos::ContainerInfo {
@@ -299,7 +318,9 @@ mod tests {
         assert_eq!(bridge.ports[0].protocol, Protocol::Udp);
         let host = of(docker(docker_info::Network::Host)).unwrap();
         assert_eq!((host.own, host.ports.len()), (None, 0));
-        let error = of(docker(docker_info::Network::None)).unwrap_err();
+        let error = of(docker(docker_info::Network::None))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("bridge"), "{error}");
         let mesos = |name: Option<&str>| {
             let info = mesos::NetworkInfo {
@@ -339,7 +360,7 @@ mod tests {
         assert_eq!(closed.scope.closed_for.as_deref(), Some("shop"));
         assert!(!closed.resolves_names);
         for (key, value) in [(SEARCH, "a\nnameserver 192.0.2.1"), (CLOSED, "yes")] {
-            assert!(joined(key, value).unwrap_err().contains(key));
+            assert!(joined(key, value).unwrap_err().to_string().contains(key));
         }
     }
 
@@ -347,7 +368,10 @@ mod tests {
     fn a_port_that_the_task_does_not_hold_is_refused() {
         let network = of(docker(docker_info::Network::Bridge)).unwrap();
         network.check_ports(&Ranges::new([(31000, 31001)])).unwrap();
-        let error = network.check_ports(&Ranges::new([(1, 2)])).unwrap_err();
+        let error = network
+            .check_ports(&Ranges::new([(1, 2)]))
+            .unwrap_err()
+            .to_string();
         assert!(
             error.contains("31000") && error.contains("offer"),
             "{error}"
@@ -374,7 +398,7 @@ mod tests {
                 }));
             let ports = of(container)?.ports;
             let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();
-            Ok::<_, String>(ports.join(" "))
+            anyhow::Ok(ports.join(" "))
         };
         for (values, expected) in [
             (
@@ -402,7 +426,7 @@ mod tests {
             ("localhost::80", "invalid"),
             ("127.0.0.1::80/sctp", "invalid"),
         ] {
-            let error = published(&[value]).unwrap_err();
+            let error = published(&[value]).unwrap_err().to_string();
             assert!(error.contains(value) && error.contains(why), "{error}");
         }
     }

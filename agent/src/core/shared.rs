@@ -3,6 +3,7 @@
 //! This checks what a group asks for. `files`: the contents of a volume of files. `replace`: the
 //! messages that replace them. See `docs/design/shared-volumes.md`.
 
+mod error;
 mod files;
 mod replace;
 
@@ -17,6 +18,7 @@ use super::confinement::Source;
 use super::image::ImageName;
 use super::launch::Launch;
 use super::volumes;
+pub use error::{SharedVolumeError, SharedVolumeSpecError, VolumeFilesError, VolumePathError};
 pub use files::{File, Files, Size};
 pub use replace::{Replacement, SharedOrder};
 
@@ -64,9 +66,11 @@ pub struct SharedPart {
 impl SharedPart {
     /// # Errors
     /// The invalid sub path, to follow "asks for".
-    pub(super) fn of(mount: &allot::SharedMount) -> Result<Self, String> {
-        let sub_path = relative(mount.sub_path())
-            .map_err(|why| format!("a sub path of the volume {:?}, but {why}", mount.volume))?;
+    pub(super) fn of(mount: &allot::SharedMount) -> Result<Self, SharedVolumeError> {
+        let sub_path = relative(mount.sub_path()).map_err(|error| SharedVolumeError::SubPath {
+            volume: mount.volume.clone(),
+            error,
+        })?;
         Ok(Self {
             volume: mount.volume.clone(),
             sub_path: sub_path.to_string_lossy().into_owned(),
@@ -87,7 +91,7 @@ pub(super) fn join(
     launch: &mut Launch,
     executor: Option<&mesos::ExecutorInfo>,
     work_dir: &str,
-) -> Result<(), String> {
+) -> Result<(), SharedVolumeError> {
     let read = match executor.and_then(|executor| Some((executor, described(executor)?))) {
         Some((executor, asked)) => Some(Shared::read(asked, executor, work_dir)?),
         None => None,
@@ -100,18 +104,14 @@ pub(super) fn join(
         let name = &part.volume;
         let Some((shared, read_only)) = read.as_ref().filter(|(s, _)| s.volumes.contains_key(name))
         else {
-            return Err(format!(
-                "the shared volume {name:?}, which its executor does not have; add it to the \
-                 executor's `shared_volumes`"
-            ));
+            return Err(SharedVolumeError::Unknown { name: name.clone() });
         };
         volume.read_only |= read_only.contains(name)
             || matches!(shared.volumes.get(name), Some(Contents::Files(_)));
         if !paths.insert(PathBuf::from(&volume.container_path)) {
-            return Err(format!(
-                "two shared volumes at {:?}; give each mount its own path",
-                volume.container_path
-            ));
+            return Err(SharedVolumeError::DuplicateMount {
+                path: volume.container_path.clone(),
+            });
         }
     }
     let Some((shared, _)) = read else {
@@ -127,11 +127,7 @@ pub(super) fn join(
                 .extend(shared.fs_group.map(|gid| gid.to_string()));
         }
         None if shared.fs_group.is_some() => {
-            return Err(
-                "an `fs_group`, which is a group inside an image; run the task in an image from a \
-                 registry, or omit `fs_group`"
-                    .to_owned(),
-            );
+            return Err(SharedVolumeError::FsGroupWithoutImage);
         }
         None => {}
     }
@@ -156,59 +152,55 @@ impl Shared {
         asked: &allot::SharedVolumes,
         executor: &mesos::ExecutorInfo,
         work_dir: &str,
-    ) -> Result<(Self, BTreeSet<String>), String> {
+    ) -> Result<(Self, BTreeSet<String>), SharedVolumeError> {
         if asked.volumes.len() > VOLUMES_MAX {
-            return Err(format!(
-                "{} shared volumes; the limit is {VOLUMES_MAX}",
-                asked.volumes.len()
-            ));
+            return Err(SharedVolumeError::TooMany {
+                count: asked.volumes.len(),
+            });
         }
         if asked.fs_group == Some(u32::MAX) {
-            return Err(format!("the `fs_group` {}; use a lower id", u32::MAX));
+            return Err(SharedVolumeError::FsGroupTooHigh);
         }
-        let resources = resources_from_wire(&executor.resources).map_err(|e| e.to_string())?;
+        let resources = resources_from_wire(&executor.resources)?;
         let persistent = volumes::mounted(&resources)?;
         let (mut volumes, mut read_only) = (BTreeMap::new(), BTreeSet::new());
         let mut size = Size::default();
         for allot::SharedVolume { name, source } in &asked.volumes {
             let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
             if !(1..=NAME_LEN_MAX).contains(&name.len()) || !name.bytes().all(is_plain) {
-                return Err(format!(
-                    "a shared volume named \"{name:.NAME_LEN_MAX$}\"; use 1 to {NAME_LEN_MAX} \
-                     letters, digits, dashes and underscores"
-                ));
+                return Err(SharedVolumeError::InvalidName { name: name.clone() });
             }
-            let invalid = |why: &str| format!("the shared volume {name:?}, but {why}");
+            let invalid = |error| SharedVolumeError::Definition {
+                name: name.clone(),
+                error,
+            };
             let contents = match source {
                 Some(shared_volume::Source::Empty(empty)) => match empty.memory_bytes {
                     None => Contents::Disk,
-                    Some(0) => return Err(invalid("its `memory_bytes` is 0; give it a size")),
+                    Some(0) => return Err(invalid(SharedVolumeSpecError::ZeroMemory)),
                     Some(bytes) => Contents::Memory(bytes),
                 },
                 Some(shared_volume::Source::Files(files)) => {
-                    let files = Files::read(files).map_err(|why| invalid(&why))?;
-                    size = size.plus(files.size()).map_err(|why| invalid(&why))?;
+                    let files = Files::read(files).map_err(|error| invalid(error.into()))?;
+                    size = size
+                        .plus(files.size())
+                        .map_err(|error| invalid(error.into()))?;
                     Contents::Files(files)
                 }
                 Some(shared_volume::Source::Persistent(path)) => {
                     let is_it = |one: &&volumes::Mounted| Path::new(&one.path) == Path::new(path);
                     let found = persistent.iter().find(is_it).ok_or_else(|| {
-                        invalid(&format!(
-                            "its executor has no persistent volume with the `container_path` \
-                             {path:?}; add it to the executor's resources"
-                        ))
+                        invalid(SharedVolumeSpecError::NoPersistentVolume { path: path.clone() })
                     })?;
                     read_only.extend(found.read_only.then(|| name.clone()));
                     Contents::Persistent(found.place(work_dir))
                 }
                 None => {
-                    return Err(invalid(
-                        "it has no source; set `empty`, `files` or `persistent`",
-                    ));
+                    return Err(invalid(SharedVolumeSpecError::NoSource));
                 }
             };
             if volumes.insert(name.clone(), contents).is_some() {
-                return Err(invalid("two volumes have that name; rename one"));
+                return Err(invalid(SharedVolumeSpecError::DuplicateName));
             }
         }
         let shared = Self {
@@ -221,21 +213,17 @@ impl Shared {
 }
 
 /// A path inside a volume, without `.` in it. It is empty for the volume itself.
-fn relative(path: &str) -> Result<PathBuf, String> {
+fn relative(path: &str) -> Result<PathBuf, VolumePathError> {
     if path.len() > PATH_LEN_MAX {
-        return Err(format!(
-            "a path has {} bytes; the limit is {PATH_LEN_MAX}",
-            path.len()
-        ));
+        return Err(VolumePathError::TooLong { len: path.len() });
     }
     let parts = Path::new(path).components();
     let parts = parts.filter(|part| *part != Component::CurDir);
     let is_plain = |part| matches!(part, Component::Normal(name) if name.len() <= PART_LEN_MAX);
     if path.contains('\0') || !parts.clone().all(is_plain) {
-        return Err(format!(
-            "the path {path:?} is invalid; give a relative one without `..`, whose parts have at \
-             most {PART_LEN_MAX} bytes"
-        ));
+        return Err(VolumePathError::Malformed {
+            path: path.to_owned(),
+        });
     }
     Ok(parts.collect())
 }

@@ -12,7 +12,7 @@ use allotment_proto::convert::resources_from_wire;
 use allotment_types::resources::{DiskSource, PersistentVolume};
 use allotment_types::{Lot, Name, Resources};
 
-use super::confinement::{Source, Volume};
+use super::confinement::{ConfinementError, Source, Volume};
 use super::launch::Launch;
 use super::{Core, Effect, Step};
 
@@ -26,6 +26,19 @@ pub struct Mounted {
     pub path: String,
     /// It cannot be changed through this mount.
     pub read_only: bool,
+}
+
+/// Why a task cannot mount a persistent volume. The text follows "asks for".
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PersistentMountError {
+    #[error("a volume at an absolute path")]
+    AbsolutePath,
+    #[error(
+        "the directory {path:?} inside a persistent volume; mount the volume at {volume_path:?} \
+         as a whole"
+    )]
+    InsideVolume { path: PathBuf, volume_path: String },
 }
 
 impl Mounted {
@@ -57,11 +70,11 @@ pub(crate) fn folder(lot: &Lot, volume: &PersistentVolume) -> String {
 ///
 /// # Errors
 /// What this agent cannot do, to follow "asks for".
-pub(super) fn mounted(resources: &Resources) -> Result<Vec<Mounted>, &'static str> {
+pub(super) fn mounted(resources: &Resources) -> Result<Vec<Mounted>, PersistentMountError> {
     let mut mounted = Vec::new();
     for (lot, volume) in resources.volumes() {
         if volume.container_path.starts_with('/') {
-            return Err("a volume at an absolute path");
+            return Err(PersistentMountError::AbsolutePath);
         }
         mounted.push(Mounted {
             folder: folder(lot, volume),
@@ -76,15 +89,17 @@ pub(super) fn mounted(resources: &Resources) -> Result<Vec<Mounted>, &'static st
 ///
 /// # Errors
 /// The path leads into one, where a task may have put a link to anywhere; to follow "asks for".
-fn named<'a>(path: &str, persistent: &'a [Mounted]) -> Result<Option<&'a Mounted>, String> {
+fn named<'a>(
+    path: &str,
+    persistent: &'a [Mounted],
+) -> Result<Option<&'a Mounted>, PersistentMountError> {
     let path = plain(path);
     let around = persistent.iter().find(|p| path.starts_with(plain(&p.path)));
     match around {
-        Some(volume) if path != plain(&volume.path) => Err(format!(
-            "the directory {path:?} inside a persistent volume; mount the volume at {:?} as a \
-             whole",
-            volume.path
-        )),
+        Some(volume) if path != plain(&volume.path) => Err(PersistentMountError::InsideVolume {
+            path,
+            volume_path: volume.path.clone(),
+        }),
         found => Ok(found),
     }
 }
@@ -106,7 +121,7 @@ pub(super) fn put_again(
     volumes: &mut Vec<Volume>,
     (persistent, has_image): (&[Mounted], bool),
     work_dir: &str,
-) -> Result<(), String> {
+) -> Result<(), PersistentMountError> {
     let source = |of: &Mounted| Some(Source::Persistent(of.place(work_dir)));
     let mut below = Vec::new();
     for volume in volumes.iter_mut() {
@@ -150,7 +165,7 @@ pub(super) fn lend(
     launch: &mut Launch,
     executors: &[Mounted],
     work_dir: &str,
-) -> Result<(), String> {
+) -> Result<(), PersistentMountError> {
     let mut kept = Vec::new();
     for mut volume in std::mem::take(&mut launch.confinement.volumes) {
         let wanted = match &volume.source {
@@ -187,7 +202,7 @@ impl Launch {
     ///
     /// # Errors
     /// What the task cannot have, to follow "asks for".
-    pub(crate) fn mount_volumes(&mut self, work_dir: &str) -> Result<(), String> {
+    pub(crate) fn mount_volumes(&mut self, work_dir: &str) -> Result<(), ConfinementError> {
         let linked = std::mem::take(&mut self.volumes);
         put_again(&mut self.confinement.volumes, (&linked, true), work_dir)?;
         linked.iter().try_for_each(|volume| {
@@ -261,7 +276,7 @@ mod tests {
             }];
             put_again(&mut volumes, (&persistent, has_image), "/agent")?;
             let found = volumes.into_iter().map(|v| (v.container_path, v.source));
-            Ok::<_, String>(found.collect::<Vec<_>>())
+            Ok::<_, PersistentMountError>(found.collect::<Vec<_>>())
         };
         let place = |path: &str| {
             let source = Source::Persistent("/agent/volumes/kept".to_owned());
@@ -269,16 +284,19 @@ mod tests {
         };
         for name in ["data", "data/", "data/."] {
             assert_eq!(
-                again(name, true),
-                Ok(vec![place("/var/lib/kept")]),
+                again(name, true).unwrap(),
+                [place("/var/lib/kept")],
                 "{name}"
             );
         }
         let sandbox = Some(Source::Sandbox(".".to_owned()));
         let all = ("/var/lib/kept".to_owned(), sandbox);
-        assert_eq!(again(".", false), Ok(vec![all.clone()]));
-        assert_eq!(again(".", true), Ok(vec![all, place("/var/lib/kept/data")]));
-        let error = again("data/deep", true).unwrap_err();
+        assert_eq!(again(".", false).unwrap(), vec![all.clone()]);
+        assert_eq!(
+            again(".", true).unwrap(),
+            [all, place("/var/lib/kept/data")]
+        );
+        let error = again("data/deep", true).unwrap_err().to_string();
         assert!(error.contains("as a whole"), "{error}");
     }
 }

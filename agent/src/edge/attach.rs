@@ -59,13 +59,17 @@ impl ExecService {
     /// Where it reads what is typed.
     pub(super) async fn attach_input_to(&self, task: &Attachable) -> Result<SessionInput, Status> {
         let attached = self.sessions.attach(task.container.clone()).await;
-        attached.map_err(Status::failed_precondition)
+        attached.map_err(|error| Status::failed_precondition(error.to_string()))
     }
 
     /// Resolves when nothing of it runs any more, or the agent stops.
     pub(super) async fn end_of(&self, task: Attachable) {
         let (reply, answer) = oneshot::channel();
-        let query = Query::Ended(task.framework, task.task, reply);
+        let query = Query::Ended {
+            framework: task.framework,
+            task: task.task,
+            reply,
+        };
         let _ = self.files.queries.send(query).await;
         let _ = answer.await;
     }

@@ -2,7 +2,8 @@
 //! not take over with stale volumes when the original is down.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use allotment_proto::allot::master_message::Message;
 
@@ -10,8 +11,25 @@ use crate::core::Input;
 
 const MARKER: &str = "meta/rejected-as-copy";
 
+/// The master rejected the work directory as a copy. `message` is the master's explanation.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CopyMarkerError {
+    #[error("{message}; cannot write {marker}: {error}")]
+    Write {
+        message: String,
+        marker: PathBuf,
+        error: io::Error,
+    },
+    #[error(
+        "{message}. To use this copy instead, stop the other agent and its tasks, and delete \
+         {marker}"
+    )]
+    Marked { message: String, marker: PathBuf },
+}
+
 /// Fails if `input` is such a rejection. It blocks then, and the agent must exit.
-pub(super) fn on_input(work_dir: &Path, input: &Input) -> Result<(), String> {
+pub(super) fn on_input(work_dir: &Path, input: &Input) -> Result<(), CopyMarkerError> {
     if let Input::Master { message, .. } = input
         && let Some(Message::Rejected(rejected)) = &message.message
         && rejected.leave == Some(false)
@@ -19,19 +37,20 @@ pub(super) fn on_input(work_dir: &Path, input: &Input) -> Result<(), String> {
         let (marker, message) = (work_dir.join(MARKER), &rejected.message);
         fs::write(&marker, message)
             .and_then(|()| File::open(&marker)?.sync_all())
-            .map_err(|error| format!("{message}; cannot write {}: {error}", marker.display()))?;
+            .map_err(|error| CopyMarkerError::Write {
+                message: message.clone(),
+                marker,
+                error,
+            })?;
         return check(work_dir);
     }
     Ok(())
 }
 
 /// Fails if the directory is marked.
-pub(super) fn check(work_dir: &Path) -> Result<(), String> {
+pub(super) fn check(work_dir: &Path) -> Result<(), CopyMarkerError> {
     let marker = work_dir.join(MARKER);
     fs::read_to_string(&marker).map_or(Ok(()), |message| {
-        Err(format!(
-            "{message}. To use this copy instead, stop the other agent and its tasks, and delete {}",
-            marker.display()
-        ))
+        Err(CopyMarkerError::Marked { message, marker })
     })
 }

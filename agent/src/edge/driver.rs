@@ -15,7 +15,6 @@ use allotment_types::{AgentId, Effects, FrameworkId, TaskId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
-use super::RunError;
 use super::checkpoint::Log;
 use super::executors::ExecutorService;
 use super::held::Held;
@@ -28,6 +27,7 @@ use super::probe::Probing;
 use super::probe_request::Target;
 use super::query::{Query, Watcher};
 use super::store;
+use super::{EventLoopError, RunError};
 use crate::clock;
 use crate::containerizer::supervisor::handle::{Containerizer, Order, Resize};
 use crate::containerizer::supervisor::nested::NestedSandbox;
@@ -79,7 +79,7 @@ impl Driver {
         recovered: Vec<Effect>,
         mut queue: mpsc::Receiver<Input>,
         mut queries: mpsc::Receiver<Query>,
-    ) -> Result<Option<RunError>, String> {
+    ) -> Result<Option<RunError>, EventLoopError> {
         let sharing = self.core.runs_with_shared_volumes();
         self.provisioner.remove_volumes_except(&sharing);
         for effect in recovered {
@@ -135,7 +135,7 @@ impl Driver {
     }
 
     /// Takes in a batch; true when the core has stopped.
-    async fn turn(&mut self, batch: &mut Vec<Input>) -> Result<bool, String> {
+    async fn turn(&mut self, batch: &mut Vec<Input>) -> Result<bool, EventLoopError> {
         let mut all = Effects::none();
         for input in batch.drain(..) {
             super::copy_marker::on_input(&self.work_dir, &input)?;
@@ -161,7 +161,7 @@ impl Driver {
 
     /// Writes records down; returns once they outlast this process. Those that must outlast a
     /// loss of power too wait for a sync.
-    async fn persist(&mut self, records: Vec<Record>) -> Result<(), String> {
+    async fn persist(&mut self, records: Vec<Record>) -> Result<(), EventLoopError> {
         if records.is_empty() {
             return Ok(());
         }
@@ -171,7 +171,7 @@ impl Driver {
                 error.kind(),
                 ErrorKind::StorageFull | ErrorKind::QuotaExceeded
             ) {
-                return Err(self.cannot_write(&error));
+                return Err(self.cannot_write(error));
             }
             // Nothing may be done or told before it is written down. Tasks go on meanwhile.
             tracing::error!(
@@ -312,8 +312,8 @@ impl Driver {
 
     /// Does what waited for the sync that has ended, and begins the next; true when the core has
     /// stopped.
-    async fn go_on(&mut self, synced: std::io::Result<()>) -> Result<bool, String> {
-        synced.map_err(|error| self.cannot_write(&error))?;
+    async fn go_on(&mut self, synced: std::io::Result<()>) -> Result<bool, EventLoopError> {
+        synced.map_err(|error| self.cannot_write(error))?;
         let mut stopped = false;
         for effect in self.held.let_go() {
             stopped |= self.perform(effect).await;
@@ -323,7 +323,7 @@ impl Driver {
     }
 
     /// A second copy of the agent's id, without which every task here would be a stranger's.
-    async fn remember(&self, records: &[Record]) -> Result<(), String> {
+    async fn remember(&self, records: &[Record]) -> Result<(), EventLoopError> {
         let id = records.iter().rev().find_map(|record| match record {
             Record::Agent(agent) => Some(agent.agent_id.as_ref()),
             _ => None,
@@ -337,16 +337,15 @@ impl Driver {
             None => store::forget(&folder),
         };
         spawn_blocking(write)
-            .await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| self.cannot_write(&error))
+            .await?
+            .map_err(|error| self.cannot_write(error))
     }
 
-    fn cannot_write(&self, error: &std::io::Error) -> String {
-        format!(
-            "its checkpoint cannot be written to {}: {error}",
-            self.work_dir.display()
-        )
+    fn cannot_write(&self, error: std::io::Error) -> EventLoopError {
+        EventLoopError::WriteCheckpoint {
+            work_dir: self.work_dir.clone(),
+            error,
+        }
     }
 
     /// Awaited, because the task that uses the volume starts next.

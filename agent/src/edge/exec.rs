@@ -55,7 +55,11 @@ impl ExecService {
     ) -> Result<Launch, Status> {
         let stopping = || Status::unavailable("the agent is stopping");
         let (reply, answer) = oneshot::channel();
-        let query = Query::Enter(beside, command, reply);
+        let query = Query::Enter {
+            beside,
+            command,
+            reply,
+        };
         let sent = self.files.queries.send(query).await;
         sent.map_err(|_| stopping())?;
         answer.await.map_err(|_| stopping())?.map_err(refused)
@@ -64,7 +68,8 @@ impl ExecService {
     /// Starts a session; returns once its program runs.
     pub(super) async fn start(&self, launch: Launch, stdio: Stdio) -> Result<Session, Status> {
         let entered = self.sessions.enter(launch, stdio).await;
-        let mut session = entered.map_err(Status::failed_precondition)?;
+        let mut session =
+            entered.map_err(|error| Status::failed_precondition(error.to_string()))?;
         started(&mut session.output).await?;
         Ok(session)
     }

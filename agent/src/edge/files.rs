@@ -124,7 +124,11 @@ impl Files {
     /// one, as long as the agent remembers the task.
     async fn shared_with(&self, framework: &FrameworkId, task: &TaskId) -> Option<TaskId> {
         let (reply, answer) = oneshot::channel();
-        let query = Query::Executor(framework.clone(), task.clone(), reply);
+        let query = Query::Executor {
+            framework: framework.clone(),
+            task: task.clone(),
+            reply,
+        };
         let _ = self.queries.send(query).await;
         let executor = answer.await.ok().flatten()?;
         TaskId::parse(executor.as_str()).ok()

@@ -236,7 +236,11 @@ impl Reader {
 
     async fn is_live(&self) -> bool {
         let (reply, answer) = oneshot::channel();
-        let query = Query::IsLive(self.framework.clone(), self.task.clone(), reply);
+        let query = Query::IsLive {
+            framework: self.framework.clone(),
+            task: self.task.clone(),
+            reply,
+        };
         let _ = self.files.queries.send(query).await;
         answer.await.unwrap_or(false)
     }
@@ -244,7 +248,11 @@ impl Reader {
     /// Resolves when nothing of the task runs any more, or the agent stops.
     fn when_ended(&self) -> oneshot::Receiver<()> {
         let (reply, answer) = oneshot::channel();
-        let query = Query::Ended(self.framework.clone(), self.task.clone(), reply);
+        let query = Query::Ended {
+            framework: self.framework.clone(),
+            task: self.task.clone(),
+            reply,
+        };
         let queries = self.files.queries.clone();
         tokio::spawn(async move {
             let _ = queries.send(query).await;

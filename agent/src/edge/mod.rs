@@ -52,10 +52,11 @@ mod volumes;
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 
 use super::config::{Config, ConfigError, Isolator};
 use super::containerizer::LauncherError;
@@ -63,6 +64,7 @@ use super::containerizer::supervisor::provision::Provisioner;
 use super::core::{Departure, Input, Shrunk};
 pub(crate) use allocation::gpus as job_gpus;
 pub use allocation::within_allocation;
+pub use copy_marker::CopyMarkerError;
 pub use ephemeral::EphemeralDir;
 pub use platform::assumed_attributes;
 pub use store::{StoreError, cgroup_name};
@@ -107,7 +109,7 @@ pub enum StartError {
 pub enum RunError {
     /// It cannot go on.
     #[error("the agent exited: {0}")]
-    Failed(String),
+    Failed(EventLoopError),
     /// An operator marked it as gone. This holds the master's explanation.
     #[error(
         "the agent left the cluster: {0}. It killed its tasks and forgot its id; start it again to \
@@ -120,6 +122,20 @@ pub enum RunError {
     /// It gave up on its masters.
     #[error("the agent killed its tasks and exited: {0}")]
     Orphaned(String),
+}
+
+/// Why the agent's event loop ended.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EventLoopError {
+    #[error(transparent)]
+    Copy(#[from] CopyMarkerError),
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    #[error("it was stopped")]
+    Stopped,
+    #[error("its checkpoint cannot be written to {work_dir}: {error}")]
+    WriteCheckpoint { work_dir: PathBuf, error: io::Error },
 }
 
 impl From<&Departure> for RunError {
@@ -144,7 +160,7 @@ pub struct Running {
     limits: Vec<String>,
     provisioner: Provisioner,
     inputs: mpsc::Sender<Input>,
-    driver: JoinHandle<Result<Option<RunError>, String>>,
+    driver: JoinHandle<Result<Option<RunError>, EventLoopError>>,
     server: JoinHandle<()>,
     collector: JoinHandle<()>,
     disk_watch: JoinHandle<()>,
@@ -216,9 +232,9 @@ impl Running {
     pub async fn wait(&mut self) -> RunError {
         match (&mut self.driver).await {
             Ok(Ok(Some(left))) => left,
-            Ok(Ok(None)) => RunError::Failed("it was stopped".to_owned()),
+            Ok(Ok(None)) => RunError::Failed(EventLoopError::Stopped),
             Ok(Err(reason)) => RunError::Failed(reason),
-            Err(error) => RunError::Failed(error.to_string()),
+            Err(error) => RunError::Failed(error.into()),
         }
     }
 }

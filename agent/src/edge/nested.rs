@@ -108,7 +108,11 @@ impl NestedService {
         until: Until,
     ) -> Result<Option<NestedView>, Status> {
         let (reply, answer) = oneshot::channel();
-        let query = Query::Nested(id.clone(), until, reply);
+        let query = Query::Nested {
+            id: id.clone(),
+            until,
+            reply,
+        };
         self.queries.send(query).await.map_err(|_| stopping())?;
         answer.await.map_err(|_| stopping())
     }

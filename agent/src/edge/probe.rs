@@ -7,7 +7,7 @@ use std::time::Duration;
 use allotment_security::http::{Body, ask};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, InvalidDnsNameError, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -35,6 +35,43 @@ pub(super) enum Probing {
     Network(Probe, Option<Reached>),
     /// The network action of a lifecycle.
     Request(Box<Request>, Target),
+}
+
+/// Why a TLS, HTTP or gRPC probe failed after it connected.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NetworkProbeError {
+    #[error(transparent)]
+    TlsConfig(#[from] rustls::Error),
+    #[error(transparent)]
+    ServerName(#[from] InvalidDnsNameError),
+    #[error("TLS handshake failed: {error}")]
+    Handshake { error: std::io::Error },
+    #[error(transparent)]
+    Request(#[from] http::Error),
+    #[error(transparent)]
+    Http(hyper::Error),
+    #[error(transparent)]
+    GrpcRequestSize(#[from] std::num::TryFromIntError),
+    #[error(transparent)]
+    GrpcAddress(tonic::transport::Error),
+    #[error("the server does not answer gRPC without TLS: {error}")]
+    NoGrpc { error: tonic::transport::Error },
+    #[error(transparent)]
+    GrpcBody(Box<dyn std::error::Error + Send + Sync>),
+    #[error(transparent)]
+    GrpcDecode(#[from] prost::DecodeError),
+    #[error("the gRPC status was {code:?}")]
+    GrpcStatus { code: tonic::Code },
+    #[error("the service is NOT_SERVING")]
+    NotServing,
+    #[error("the serving status was {status}, not SERVING")]
+    ServingStatus { status: i32 },
+}
+
+impl From<NetworkProbeError> for Probed {
+    fn from(error: NetworkProbeError) -> Self {
+        Self::Failed(error.to_string())
+    }
 }
 
 /// Tries it, for at most `timeout`.
@@ -74,10 +111,10 @@ async fn network(probe: Probe, at: Reached) -> Probed {
             path,
         } => match connect(at, ipv6, port).await {
             Ok(stream) if tls => match handshake(stream).await {
-                Ok(stream) => get(stream, port, path).await.unwrap_or_else(Probed::Failed),
-                Err(why) => Probed::Failed(why),
+                Ok(stream) => get(stream, port, path).await.unwrap_or_else(Probed::from),
+                Err(error) => error.into(),
             },
-            Ok(stream) => get(stream, port, path).await.unwrap_or_else(Probed::Failed),
+            Ok(stream) => get(stream, port, path).await.unwrap_or_else(Probed::from),
             Err(probed) => probed,
         },
     }
@@ -90,7 +127,7 @@ async fn run(launch: Launch, sessions: &Sessions, timeout: Duration) -> Probed {
     let ran = tokio::time::timeout(timeout, async {
         let mut session = match sessions.enter(launch, Stdio::Captured).await {
             Ok(session) => session,
-            Err(why) => return Probed::NotMade(why),
+            Err(error) => return Probed::NotMade(error.to_string()),
         };
         finish(&mut session.output, &mut tail).await
     });
@@ -175,19 +212,18 @@ pub(super) fn connect_failed(error: std::io::Error) -> Probed {
 /// Begins TLS with whoever listens.
 pub(super) async fn handshake(
     stream: TcpStream,
-) -> Result<tokio_rustls::client::TlsStream<TcpStream>, String> {
+) -> Result<tokio_rustls::client::TlsStream<TcpStream>, NetworkProbeError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+        .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Anybody(provider)))
         .with_no_client_auth();
-    let name = ServerName::try_from("localhost").map_err(|error| error.to_string())?;
+    let name = ServerName::try_from("localhost")?;
     TlsConnector::from(Arc::new(config))
         .connect(name, stream)
         .await
-        .map_err(|error| format!("TLS handshake failed: {error}"))
+        .map_err(|error| NetworkProbeError::Handshake { error })
 }
 
 /// Takes every certificate: tasks have them for the names that others call them by, and here they
@@ -232,16 +268,15 @@ impl ServerCertVerifier for Anybody {
 }
 
 /// The status of the answer; the rest of it is not read.
-async fn get<S>(stream: S, port: u16, path: String) -> Result<Probed, String>
+async fn get<S>(stream: S, port: u16, path: String) -> Result<Probed, NetworkProbeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let request = http::Request::get(path)
         .header(http::header::HOST, format!("localhost:{port}"))
         .header(http::header::USER_AGENT, "allotment-agent")
-        .body(Body::empty())
-        .map_err(|error| error.to_string())?;
+        .body(Body::empty())?;
     let answer = ask(Box::pin(stream), request).await;
-    let answer = answer.map_err(|error| error.to_string())?;
+    let answer = answer.map_err(NetworkProbeError::Http)?;
     Ok(Probed::Http(answer.status().as_u16()))
 }

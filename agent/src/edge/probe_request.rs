@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tonic::codegen::Service;
 use tonic::transport::Endpoint;
 
-use super::probe::{UNREACHABLE, connect, connect_failed, handshake};
+use super::probe::{NetworkProbeError, UNREACHABLE, connect, connect_failed, handshake};
 use crate::containerizer::supervisor::handle::Reached;
 use crate::core::{Exchange, Probed, Request};
 use allotment_security::http::{Body, ask};
@@ -51,7 +51,7 @@ pub(super) async fn send(request: Request, target: Target) -> Probed {
         Exchange::Http { tls, path, headers } => get(stream, tls, (&host, &path), headers).await,
         Exchange::Grpc(service) => check_health(stream, &host, service).await,
     };
-    answered.unwrap_or_else(Probed::Failed)
+    answered.unwrap_or_else(Probed::from)
 }
 
 async fn open(request: &Request, target: &Target) -> Result<TcpStream, Probed> {
@@ -88,18 +88,20 @@ async fn get(
     tls: bool,
     (host, path): (&str, &str),
     headers: HeaderMap,
-) -> Result<Probed, String> {
+) -> Result<Probed, NetworkProbeError> {
     let request = http::Request::get(path)
         .header(HOST, host)
         .header(USER_AGENT, "allotment-agent")
         .header(ACCEPT, "*/*");
-    let mut request = request.body(Body::empty()).map_err(text)?;
+    let mut request = request.body(Body::empty())?;
     request.headers_mut().extend(headers);
     let response = match tls {
         true => ask(Box::pin(handshake(stream).await?), request).await,
         false => ask(Box::pin(stream), request).await,
     };
-    Ok(Probed::Http(response.map_err(text)?.status().as_u16()))
+    Ok(Probed::Http(
+        response.map_err(NetworkProbeError::Http)?.status().as_u16(),
+    ))
 }
 
 #[derive(Message)]
@@ -115,37 +117,41 @@ struct HealthCheckResponse {
 }
 
 /// Calls `grpc.health.v1.Health/Check`.
-async fn check_health(stream: TcpStream, host: &str, service: String) -> Result<Probed, String> {
+async fn check_health(
+    stream: TcpStream,
+    host: &str,
+    service: String,
+) -> Result<Probed, NetworkProbeError> {
     let message = HealthCheckRequest { service }.encode_to_vec();
     let mut frame = vec![0];
-    frame.put_u32(u32::try_from(message.len()).map_err(text)?);
+    frame.put_u32(u32::try_from(message.len())?);
     frame.extend(message);
     let request = http::Request::post(format!("http://{host}/grpc.health.v1.Health/Check"))
         .header(CONTENT_TYPE, "application/grpc")
         .header(TE, "trailers")
-        .body(tonic::body::Body::new(Full::new(Bytes::from(frame))))
-        .map_err(text)?;
-    let no_grpc = |error| format!("the server does not answer gRPC without TLS: {error}");
-    let endpoint = Endpoint::from_shared(format!("http://{host}")).map_err(text)?;
+        .body(tonic::body::Body::new(Full::new(Bytes::from(frame))))?;
+    let no_grpc = |error| NetworkProbeError::NoGrpc { error };
+    let endpoint =
+        Endpoint::from_shared(format!("http://{host}")).map_err(NetworkProbeError::GrpcAddress)?;
     let connected = endpoint.connect_with_connector(Connected(Some(stream)));
     let mut channel = connected.await.map_err(no_grpc)?;
     let is_ready = std::future::poll_fn(|context| channel.poll_ready(context));
     is_ready.await.map_err(no_grpc)?;
     let (head, body) = channel.call(request).await.map_err(no_grpc)?.into_parts();
     let body = Limited::new(body, GRPC_RESPONSE_MAX).collect().await;
-    let body = body.map_err(text)?;
+    let body = body.map_err(NetworkProbeError::GrpcBody)?;
     let code = body.trailers().unwrap_or(&head.headers).get("grpc-status");
     let code = code.map(HeaderValue::as_bytes);
     let code = code.map_or(tonic::Code::Unknown, tonic::Code::from_bytes);
     if code != tonic::Code::Ok {
-        return Err(format!("the gRPC status was {code:?}"));
+        return Err(NetworkProbeError::GrpcStatus { code });
     }
     let frame = body.to_bytes();
     let message = frame.get(GRPC_PREFIX_LEN..).unwrap_or_default();
-    match HealthCheckResponse::decode(message).map_err(text)?.status {
+    match HealthCheckResponse::decode(message)?.status {
         1 => Ok(Probed::Connected),
-        2 => Err("the service is NOT_SERVING".to_owned()),
-        other => Err(format!("the serving status was {other}, not SERVING")),
+        2 => Err(NetworkProbeError::NotServing),
+        other => Err(NetworkProbeError::ServingStatus { status: other }),
     }
 }
 
@@ -165,8 +171,4 @@ impl Service<Uri> for Connected {
         let stream = self.0.take().map(TokioIo::new);
         ready(stream.ok_or_else(|| io::ErrorKind::ConnectionReset.into()))
     }
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
 }

@@ -26,23 +26,51 @@ pub(super) enum Query {
     /// Answers at once with the containers to sample for oversubscription.
     CpuTargets(oneshot::Sender<Vec<CpuTarget>>),
     /// Answers at once whether the task runs or is about to.
-    IsLive(FrameworkId, TaskId, oneshot::Sender<bool>),
+    IsLive {
+        framework: FrameworkId,
+        task: TaskId,
+        reply: oneshot::Sender<bool>,
+    },
     /// Answers at once with the first process of the task's own container.
-    Init(FrameworkId, TaskId, oneshot::Sender<Option<i32>>),
+    Init {
+        framework: FrameworkId,
+        task: TaskId,
+        reply: oneshot::Sender<Option<i32>>,
+    },
     /// Answers at once what it takes to run a program beside the task.
-    Enter(Beside, Command, oneshot::Sender<Result<Launch, NoEntry>>),
+    Enter {
+        beside: Beside,
+        command: Command,
+        reply: oneshot::Sender<Result<Launch, NoEntry>>,
+    },
     /// Answers at once with the containers to sample for accounting.
     Metered(oneshot::Sender<Vec<(ContainerId, i32)>>),
     /// Answers at once with the samples of a task.
-    UsageHistory(FrameworkId, TaskId, oneshot::Sender<Vec<Point>>),
+    UsageHistory {
+        framework: FrameworkId,
+        task: TaskId,
+        reply: oneshot::Sender<Vec<Point>>,
+    },
     /// Answers at once whether there is a terminal to type to.
     Terminal(Beside, oneshot::Sender<Result<Attachable, NoEntry>>),
     /// Answers with the custom executor that has this task, in whose sandbox it works.
-    Executor(FrameworkId, TaskId, oneshot::Sender<Option<ExecutorId>>),
+    Executor {
+        framework: FrameworkId,
+        task: TaskId,
+        reply: oneshot::Sender<Option<ExecutorId>>,
+    },
     /// Answers with what is known of a nested container, once it has come so far.
-    Nested(NestedId, Until, oneshot::Sender<Option<NestedView>>),
+    Nested {
+        id: NestedId,
+        until: Until,
+        reply: oneshot::Sender<Option<NestedView>>,
+    },
     /// Answers when nothing of the task runs any more.
-    Ended(FrameworkId, TaskId, oneshot::Sender<()>),
+    Ended {
+        framework: FrameworkId,
+        task: TaskId,
+        reply: oneshot::Sender<()>,
+    },
 }
 
 /// What a program is to run beside.
@@ -105,13 +133,25 @@ impl Driver {
             Query::CpuTargets(reply) => {
                 let _ = reply.send(self.core.cpu_targets());
             }
-            Query::IsLive(framework, task, reply) => {
+            Query::IsLive {
+                framework,
+                task,
+                reply,
+            } => {
                 let _ = reply.send(self.core.is_live(&framework, &task));
             }
-            Query::Init(framework, task, reply) => {
+            Query::Init {
+                framework,
+                task,
+                reply,
+            } => {
                 let _ = reply.send(self.core.init_of(&framework, &task));
             }
-            Query::Enter(beside, command, reply) => {
+            Query::Enter {
+                beside,
+                command,
+                reply,
+            } => {
                 let entrance = match beside {
                     Beside::Task(framework, task) => self.core.entrance(&framework, &task, command),
                     Beside::Container(ids) => self.core.entrance_below(&ids, command),
@@ -121,7 +161,11 @@ impl Driver {
             Query::Metered(reply) => {
                 let _ = reply.send(self.core.metered_containers());
             }
-            Query::UsageHistory(framework, task, reply) => {
+            Query::UsageHistory {
+                framework,
+                task,
+                reply,
+            } => {
                 let _ = reply.send(self.core.usage_history(&framework, &task).to_vec());
             }
             Query::Terminal(beside, reply) => {
@@ -131,11 +175,19 @@ impl Driver {
                 };
                 let _ = reply.send(terminal);
             }
-            Query::Executor(framework, task, reply) => {
+            Query::Executor {
+                framework,
+                task,
+                reply,
+            } => {
                 let _ = reply.send(self.core.custom_executor_of(&framework, &task));
             }
-            Query::Nested(id, until, reply) => self.watch((id, until, reply)),
-            Query::Ended(framework, task, reply) => {
+            Query::Nested { id, until, reply } => self.watch((id, until, reply)),
+            Query::Ended {
+                framework,
+                task,
+                reply,
+            } => {
                 if self.core.is_live(&framework, &task) {
                     let waiters = self.waiting.entry((framework, task)).or_default();
                     waiters.retain(|waiter| !waiter.is_closed());

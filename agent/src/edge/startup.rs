@@ -445,7 +445,7 @@ fn read_checkpoint(store: &store::Store) -> Result<checkpoint::Found, StoreError
     let mut found = checkpoint::read(work_dir).map_err(unusable(work_dir))?;
     match store.agent_id() {
         Ok(agent) => found.checkpoint.or_agent(agent),
-        Err(damage) => found.damage.push(damage),
+        Err(damage) => found.damage.push(damage.to_string()),
     }
     report(&found, work_dir);
     Ok(found)

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use allotment_types::{AgentId, ExecutorId, FrameworkId, lock_soon};
+use allotment_types::{AgentId, ExecutorId, FrameworkId, IdError, lock_soon};
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
@@ -13,6 +13,25 @@ use crate::core::{ContainerId, Input, Owner, SandboxId};
 
 const LOCK: &str = "agent.lock";
 const ID: &str = "meta/agent.json";
+
+/// The file that holds the agent's id cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{file} does not contain a valid agent id: {cause}")]
+pub(super) struct AgentIdFileError {
+    file: PathBuf,
+    cause: AgentIdFileCause,
+}
+
+/// The step at which reading the agent's id failed.
+#[derive(Debug, thiserror::Error)]
+enum AgentIdFileCause {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error(transparent)]
+    Id(#[from] IdError),
+}
 
 /// What an agent remembers across restarts.
 #[derive(Debug, Serialize, Deserialize)]
@@ -127,22 +146,20 @@ impl Store {
     ///
     /// # Errors
     /// A sentence when what is there is no id.
-    pub(super) fn agent_id(&self) -> Result<Option<AgentId>, String> {
+    pub(super) fn agent_id(&self) -> Result<Option<AgentId>, AgentIdFileError> {
         let file = self.folder.join(ID);
-        let unreadable = |reason: String| {
-            format!(
-                "{} does not contain a valid agent id: {reason}",
-                file.display()
-            )
+        let unreadable = |cause| AgentIdFileError {
+            file: file.clone(),
+            cause,
         };
         let text = match fs::read(&file) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(unreadable(error.to_string())),
+            Err(error) => return Err(unreadable(error.into())),
         };
         let remembered: Remembered =
-            serde_json::from_slice(&text).map_err(|error| unreadable(error.to_string()))?;
-        let id = AgentId::parse(&remembered.agent_id).map_err(|e| unreadable(e.to_string()))?;
+            serde_json::from_slice(&text).map_err(|error| unreadable(error.into()))?;
+        let id = AgentId::parse(&remembered.agent_id).map_err(|e| unreadable(e.into()))?;
         Ok(Some(id))
     }
 
@@ -287,7 +304,7 @@ mod tests {
         remember(store.folder(), &id, "boot").unwrap();
         assert_eq!(store.agent_id().unwrap(), Some(id));
         fs::write(folder.path().join(ID), "{}").unwrap();
-        let error = store.agent_id().unwrap_err();
+        let error = store.agent_id().unwrap_err().to_string();
         assert!(error.contains("agent.json"), "{error}");
     }
 }

@@ -31,7 +31,11 @@ async fn usage(
     let (framework, task) = authorize(&door, &framework, &task).await?;
     let (reply, answer) = oneshot::channel();
     let _ = queries
-        .send(Query::Init(framework, task.clone(), reply))
+        .send(Query::Init {
+            framework,
+            task: task.clone(),
+            reply,
+        })
         .await;
     let init = answer.await.ok().flatten().ok_or_else(|| {
         let why = format!("task {task} is not running in its own container on this agent");
@@ -55,7 +59,11 @@ async fn history(
     let (framework, task) = authorize(&door, &framework, &task).await?;
     let (reply, answer) = oneshot::channel();
     let _ = queries
-        .send(Query::UsageHistory(framework, task, reply))
+        .send(Query::UsageHistory {
+            framework,
+            task,
+            reply,
+        })
         .await;
     let points = answer.await.unwrap_or_default().into_iter();
     let samples = points.map(|(time, reading)| {

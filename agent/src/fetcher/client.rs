@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::SystemTime;
 
 use allotment_images::Web;
+use allotment_images::web::WebTransportError;
 use allotment_security::Credentials;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -22,7 +23,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tonic::codegen::Service;
 
+use super::proxy::ProxyAddressError;
+use super::trust::FetchTlsError;
 use super::{FetcherSettings, Proxies, trust};
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 type Pool = Client<HttpsConnector<Connector>, Full<Bytes>>;
 
@@ -39,15 +44,18 @@ pub(crate) fn web(settings: FetcherSettings, cluster: Credentials) -> Web {
         let proxy = proxies.for_uri(request.uri());
         Box::pin(async move {
             // Inside a tunnel the header would reach the server instead of the proxy.
-            if let Some(login) = proxy?.and_then(|proxy| proxy.login)
+            if let Some(login) = proxy
+                .map_err(WebTransportError::new)?
+                .and_then(|proxy| proxy.login)
                 && !is_tls(request.uri())
             {
                 let headers = request.headers_mut();
                 headers.insert(header::PROXY_AUTHORIZATION, login);
             }
-            let response = pool?.request(request).await;
-            let response = response.map_err(|error| chain(&error))?;
-            Ok(response.map(|body| body.map_err(|error| chain(&error)).boxed()))
+            let pool = pool.map_err(WebTransportError::new)?;
+            let response = pool.request(request).await;
+            let response = response.map_err(with_causes)?;
+            Ok(response.map(|body| body.map_err(with_causes).boxed()))
         })
     })
 }
@@ -57,7 +65,7 @@ fn pool(
     authorities: Option<&std::path::Path>,
     cluster: &Credentials,
     proxies: &Arc<Proxies>,
-) -> Result<Pool, String> {
+) -> Result<Pool, FetchTlsError> {
     let modified = authorities.and_then(|file| file.metadata().ok()?.modified().ok());
     let mut cached = cached.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some((_, pool)) = cached.as_ref().filter(|(at, _)| *at == modified) {
@@ -77,11 +85,40 @@ fn is_tls(uri: &Uri) -> bool {
     uri.scheme() == Some(&Scheme::HTTPS)
 }
 
+/// An error of hyper, displayed with the causes that its own text omits.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", chain(error.as_ref()))]
+struct HttpClientError {
+    error: BoxError,
+}
+
+fn with_causes(error: impl Into<BoxError>) -> WebTransportError {
+    let error = error.into();
+    WebTransportError::new(HttpClientError { error })
+}
+
 /// An error with its causes.
 fn chain(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     let causes: Vec<String> = causes.map(ToString::to_string).collect();
     causes.join(": ")
+}
+
+/// Why no connection to a server or its proxy could be opened.
+#[derive(Debug, thiserror::Error)]
+enum FetchConnectError {
+    #[error(transparent)]
+    ProxyAddress(#[from] ProxyAddressError),
+    #[error("{}", chain(error.as_ref()))]
+    Direct { error: BoxError },
+    #[error("the proxy {proxy} cannot be reached: {}", chain(error.as_ref()))]
+    Proxy { proxy: String, error: BoxError },
+    #[error("the proxy {proxy} did not connect to {target}: {}", chain(error.as_ref()))]
+    Tunnel {
+        proxy: String,
+        target: String,
+        error: BoxError,
+    },
 }
 
 /// Opens a TCP connection to a server, to its proxy, or through a tunnel.
@@ -90,11 +127,11 @@ struct Connector(Arc<Proxies>);
 
 impl Service<Uri> for Connector {
     type Response = TokioIo<Stream>;
-    type Error = String;
-    type Future = BoxFuture<'static, Result<Self::Response, String>>;
+    type Error = FetchConnectError;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     /// The connectors behind it are always ready.
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), String>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         Poll::Ready(Ok(()))
     }
 
@@ -106,11 +143,18 @@ impl Service<Uri> for Connector {
             let proxy = proxy?;
             let is_proxied = proxy.is_some() && !is_tls(&uri);
             let tcp = match proxy {
-                None => direct.call(uri).await.map_err(|error| chain(&error)),
+                None => direct
+                    .call(uri)
+                    .await
+                    .map_err(|error| FetchConnectError::Direct {
+                        error: error.into(),
+                    }),
                 Some(proxy) if is_proxied => {
-                    let failed = |why| format!("the proxy {proxy} cannot be reached: {why}");
                     let tcp = direct.call(proxy.address.clone()).await;
-                    tcp.map_err(|error| failed(chain(&error)))
+                    tcp.map_err(|error| FetchConnectError::Proxy {
+                        proxy: proxy.to_string(),
+                        error: error.into(),
+                    })
                 }
                 Some(proxy) => {
                     let mut tunnel = Tunnel::new(proxy.address.clone(), direct);
@@ -119,10 +163,14 @@ impl Service<Uri> for Connector {
                     }
                     let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16());
                     let target = format!("{host}:{}", port.unwrap_or(443));
-                    tunnel.call(uri).await.map_err(|error| {
-                        let why = chain(&error);
-                        format!("the proxy {proxy} did not connect to {target}: {why}")
-                    })
+                    tunnel
+                        .call(uri)
+                        .await
+                        .map_err(|error| FetchConnectError::Tunnel {
+                            proxy: proxy.to_string(),
+                            target,
+                            error: error.into(),
+                        })
                 }
             };
             let tcp = tcp?.into_inner();

@@ -8,8 +8,8 @@ use allotment_images::web::Body;
 use http::HeaderMap;
 use http_body_util::BodyExt;
 
+use super::error::{FetchFileError, FetchWriteError};
 use super::place::Partial;
-use super::{disk, too_large};
 
 /// Whether a URI is downloaded rather than copied.
 pub(super) fn is_http(uri: &str) -> bool {
@@ -29,11 +29,11 @@ pub(super) async fn download(
     mode: u32,
     size_max: u64,
     stall_timeout: Duration,
-) -> Result<u64, String> {
+) -> Result<u64, FetchFileError> {
     let response = web.get(uri, &HeaderMap::new(), stall_timeout).await?;
     let status = response.status();
     if !status.is_success() {
-        return Err(format!("the server returned {status}"));
+        return Err(FetchFileError::Status { status });
     }
     let received = receive(response.into_body(), &mut partial, size_max, stall_timeout).await?;
     partial.finish(mode)?;
@@ -46,27 +46,34 @@ async fn receive(
     partial: &mut Partial,
     size_max: u64,
     stall_timeout: Duration,
-) -> Result<u64, String> {
+) -> Result<u64, FetchFileError> {
     let mut received = 0_u64;
     while let Some(frame) = tokio::time::timeout(stall_timeout, body.frame())
         .await
-        .map_err(|_| {
-            format!("the server sent no data for {stall_timeout:?} after {received} bytes")
+        .map_err(|_| FetchFileError::Stalled {
+            stall_timeout,
+            received,
         })?
     {
-        let frame = frame.map_err(|error| format!("{error} after {received} bytes"))?;
+        let frame = frame.map_err(|error| FetchFileError::Receive { error, received })?;
         let Ok(data) = frame.into_data() else {
             continue;
         };
         received = received.saturating_add(data.len() as u64);
         if received > size_max {
-            return Err(too_large(received, size_max));
+            return Err(FetchFileError::TooLarge {
+                size: received,
+                size_max,
+            });
         }
         // Straight to the page cache: short, and this is no task of the main loop.
         partial
             .file
             .write_all(&data)
-            .map_err(|error| format!("{} after {received} bytes", disk(&error)))?;
+            .map_err(|error| FetchFileError::WriteDownload {
+                error: FetchWriteError(error),
+                received,
+            })?;
     }
     Ok(received)
 }

@@ -18,11 +18,11 @@ use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{UnlinkatFlags, linkat, symlinkat, unlinkat};
 
+use super::error::{ArchiveEntryError, FetchFileError, FetchWriteError};
 use super::place::{is_inside, is_output};
-use super::{disk, too_large};
 
 /// The most entries of one archive.
-const ENTRIES_MAX: u64 = 1_000_000;
+pub(super) const ENTRIES_MAX: u64 = 1_000_000;
 const SET_ID_BITS: u32 = 0o6000;
 
 /// How an archive is packed.
@@ -90,7 +90,7 @@ struct Budget {
 }
 
 impl Budget {
-    fn spend(&mut self, n: u64) -> Result<(), String> {
+    fn spend(&mut self, n: u64) -> Result<(), FetchFileError> {
         self.written = self.written.saturating_add(n);
         let Limits {
             size_max,
@@ -98,21 +98,24 @@ impl Budget {
             ratio,
         } = self.limits;
         if self.written > size_max {
-            return Err(too_large(self.written, size_max));
+            return Err(FetchFileError::TooLarge {
+                size: self.written,
+                size_max,
+            });
         }
         if self.written > free && self.written > self.archive_len.saturating_mul(ratio) {
-            return Err(format!(
-                "its {} bytes unpack to at least {}, which looks like a decompression bomb",
-                self.archive_len, self.written
-            ));
+            return Err(FetchFileError::DecompressionBomb {
+                archive_len: self.archive_len,
+                written: self.written,
+            });
         }
         Ok(())
     }
 
-    fn entry(&mut self) -> Result<(), String> {
+    fn entry(&mut self) -> Result<(), FetchFileError> {
         self.n_entries += 1;
         if self.n_entries > ENTRIES_MAX {
-            return Err(format!("it has more than {ENTRIES_MAX} entries"));
+            return Err(FetchFileError::TooManyEntries);
         }
         Ok(())
     }
@@ -129,12 +132,12 @@ pub(super) fn extract(
     name: &str,
     folder: &Path,
     limits: Limits,
-) -> Result<(), String> {
-    let metadata = archive.metadata().map_err(|error| error.to_string())?;
+) -> Result<(), FetchFileError> {
+    let metadata = archive.metadata().map_err(FetchFileError::Read)?;
     let archive_len = metadata.len();
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
-    let root = openat2(AT_FDCWD, folder, how)
-        .map_err(|errno| format!("the sandbox cannot be opened: {}", errno.desc()))?;
+    let root =
+        openat2(AT_FDCWD, folder, how).map_err(|errno| FetchFileError::OpenSandbox { errno })?;
     let mut unpacker = Unpacker {
         root,
         sandbox: folder.to_owned(),
@@ -165,9 +168,9 @@ struct Unpacker {
 }
 
 impl Unpacker {
-    fn tar(&mut self, from: Box<dyn Read>) -> Result<(), String> {
+    fn tar(&mut self, from: Box<dyn Read>) -> Result<(), FetchFileError> {
         use tar::EntryType as Type;
-        let damaged = |error: io::Error| format!("the archive is corrupt: {error}");
+        let damaged = |error: io::Error| FetchFileError::CorruptTar { error };
         let mut archive = tar::Archive::new(from);
         for entry in archive.entries().map_err(damaged)? {
             let mut entry = entry.map_err(damaged)?;
@@ -193,18 +196,15 @@ impl Unpacker {
                 (Type::Link, Some(path), Some(to)) => self.hard_link(&path, &to)?,
                 (kind, path, _) => {
                     let path = path.unwrap_or_default();
-                    return Err(refused(
-                        &path,
-                        &format!("has the unsupported type {kind:?}"),
-                    ));
+                    return Err(refused(&path, ArchiveEntryError::UnsupportedType { kind }));
                 }
             }
         }
         Ok(())
     }
 
-    fn zip(&mut self, archive: File) -> Result<(), String> {
-        let damaged = |error: zip::result::ZipError| format!("the archive is corrupt: {error}");
+    fn zip(&mut self, archive: File) -> Result<(), FetchFileError> {
+        let damaged = |error: zip::result::ZipError| FetchFileError::CorruptZip { error };
         let mut archive = zip::ZipArchive::new(archive).map_err(damaged)?;
         for i in 0..archive.len() {
             self.budget.entry()?;
@@ -221,7 +221,7 @@ impl Unpacker {
                 (&mut entry)
                     .take(4096)
                     .read_to_string(&mut to)
-                    .map_err(|error| refused(&path, &error.to_string()))?;
+                    .map_err(|error| refused(&path, ArchiveEntryError::ReadLink(error)))?;
                 self.symlink(&path, Path::new(&to))?;
             } else {
                 self.file(&path, mode, &mut entry)?;
@@ -264,7 +264,7 @@ impl Unpacker {
         )
     }
 
-    fn folder(&self, path: &Path, mode: u32) -> Result<(), String> {
+    fn folder(&self, path: &Path, mode: u32) -> Result<(), FetchFileError> {
         check_mode(path, mode)?;
         let made = self.parent(path, Links::Inside).and_then(|(parent, name)| {
             let mode = Mode::from_bits_truncate(mode & 0o777 | 0o700);
@@ -276,7 +276,7 @@ impl Unpacker {
         made.map_err(|errno| failed(path, errno))
     }
 
-    fn file(&mut self, path: &Path, mode: u32, from: &mut dyn Read) -> Result<(), String> {
+    fn file(&mut self, path: &Path, mode: u32, from: &mut dyn Read) -> Result<(), FetchFileError> {
         check_mode(path, mode)?;
         let made = self.parent(path, Links::Inside).and_then(|(parent, name)| {
             replace(&parent, name)?;
@@ -294,22 +294,25 @@ impl Unpacker {
                 Ok(n) => n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => {
-                    let why = format!("is corrupt after {} bytes: {error}", self.budget.written);
-                    return Err(refused(path, &why));
+                    let why = ArchiveEntryError::Corrupt {
+                        written: self.budget.written,
+                        error,
+                    };
+                    return Err(refused(path, why));
                 }
             };
             self.budget.spend(n as u64)?;
             file.write_all(buffer.get(..n).unwrap_or_default())
-                .map_err(|error| refused(path, &disk(&error)))?;
+                .map_err(|error| refused(path, FetchWriteError(error).into()))?;
         }
         file.set_permissions(Permissions::from_mode(mode & 0o777 | 0o400))
-            .map_err(|error| refused(path, &disk(&error)))
+            .map_err(|error| refused(path, FetchWriteError(error).into()))
     }
 
-    fn symlink(&self, path: &Path, to: &Path) -> Result<(), String> {
+    fn symlink(&self, path: &Path, to: &Path) -> Result<(), FetchFileError> {
         if !stays_inside(path, to) {
-            let why = format!("is a link to {}, outside the sandbox", to.display());
-            return Err(refused(path, &why));
+            let why = ArchiveEntryError::LinkOutside { to: to.to_owned() };
+            return Err(refused(path, why));
         }
         // Counted from where it really lies: no other link may be on the way.
         let made = self
@@ -321,9 +324,9 @@ impl Unpacker {
         made.map_err(|errno| failed(path, errno))
     }
 
-    fn hard_link(&self, path: &Path, to: &Path) -> Result<(), String> {
+    fn hard_link(&self, path: &Path, to: &Path) -> Result<(), FetchFileError> {
         let Some(to) = checked(to, &self.sandbox)? else {
-            return Err(refused(path, "is a link to the sandbox itself"));
+            return Err(refused(path, ArchiveEntryError::LinkToSandbox));
         };
         let made = self.parent(&to, Links::Refused).and_then(|(from, old)| {
             let (parent, name) = self.parent(path, Links::Inside)?;
@@ -351,7 +354,7 @@ fn replace(parent: &OwnedFd, name: &Path) -> Result<(), Errno> {
 }
 
 /// The path of an entry, without `.`; `None` for the sandbox itself.
-fn checked(path: &Path, sandbox: &Path) -> Result<Option<PathBuf>, String> {
+fn checked(path: &Path, sandbox: &Path) -> Result<Option<PathBuf>, FetchFileError> {
     let plain: PathBuf = path
         .components()
         .filter(|part| *part != Component::CurDir)
@@ -360,10 +363,10 @@ fn checked(path: &Path, sandbox: &Path) -> Result<Option<PathBuf>, String> {
         return Ok(None);
     }
     if !is_inside(&plain) {
-        return Err(refused(path, "is outside the sandbox"));
+        return Err(refused(path, ArchiveEntryError::Outside));
     }
     if is_output(&plain, sandbox) {
-        return Err(refused(path, "would overwrite the task's stdout or stderr"));
+        return Err(refused(path, ArchiveEntryError::IsStdio));
     }
     Ok(Some(plain))
 }
@@ -385,21 +388,22 @@ fn stays_inside(path: &Path, to: &Path) -> bool {
     !to.as_os_str().is_empty()
 }
 
-fn check_mode(path: &Path, mode: u32) -> Result<(), String> {
+fn check_mode(path: &Path, mode: u32) -> Result<(), FetchFileError> {
     if mode & SET_ID_BITS != 0 {
-        return Err(refused(path, "has the setuid or setgid bit"));
+        return Err(refused(path, ArchiveEntryError::SetId));
     }
     Ok(())
 }
 
-fn refused(path: &Path, why: &str) -> String {
-    format!("its entry {:?} {why}", path.display().to_string())
+fn refused(path: &Path, error: ArchiveEntryError) -> FetchFileError {
+    let path = path.to_owned();
+    FetchFileError::Entry { path, error }
 }
 
-fn failed(path: &Path, errno: Errno) -> String {
+fn failed(path: &Path, errno: Errno) -> FetchFileError {
     match errno {
-        Errno::EXDEV | Errno::ELOOP => refused(path, "resolves outside the sandbox through a link"),
-        other => refused(path, &format!("cannot be created: {}", other.desc())),
+        Errno::EXDEV | Errno::ELOOP => refused(path, ArchiveEntryError::OutsideThroughLink),
+        errno => refused(path, ArchiveEntryError::Create { errno }),
     }
 }
 
@@ -418,7 +422,7 @@ mod tests {
     /// What a tar archive of one entry after another is answered with.
     fn unpack(
         add: impl FnOnce(&mut tar::Builder<File>),
-    ) -> (tempfile::TempDir, Result<(), String>) {
+    ) -> (tempfile::TempDir, Result<(), FetchFileError>) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.tar");
         let mut builder = tar::Builder::new(File::create(&path).unwrap());
@@ -502,7 +506,7 @@ mod tests {
         ] {
             let (header, data) = raw(kind, name, link, mode, b"");
             let (folder, done) = unpack(|builder| builder.append(&header, &data[..]).unwrap());
-            let error = done.unwrap_err();
+            let error = done.unwrap_err().to_string();
             assert!(error.contains(why), "{name}: {error}");
             assert!(!folder.path().join("up").exists());
         }
@@ -522,7 +526,7 @@ mod tests {
                 builder.append(header, &data[..]).unwrap();
             }
         });
-        assert!(done.unwrap_err().contains("through a link"));
+        assert!(done.unwrap_err().to_string().contains("through a link"));
     }
 
     #[test]
@@ -589,13 +593,17 @@ mod tests {
         gz.finish().unwrap();
         let open = || File::open(&path).unwrap();
         let kind = Kind::of("bomb.gz").unwrap();
-        let bomb = extract(open(), kind, "bomb.gz", folder.path(), LIMITS).unwrap_err();
+        let bomb = extract(open(), kind, "bomb.gz", folder.path(), LIMITS)
+            .unwrap_err()
+            .to_string();
         assert!(bomb.contains("decompression bomb"), "{bomb}");
         let small = Limits {
             size_max: 1000,
             ..LIMITS
         };
-        let large = extract(open(), kind, "bomb.gz", folder.path(), small).unwrap_err();
+        let large = extract(open(), kind, "bomb.gz", folder.path(), small)
+            .unwrap_err()
+            .to_string();
         assert!(large.contains("the limit is 1000"), "{large}");
         let len = open().metadata().unwrap().len();
         File::options()
@@ -605,7 +613,9 @@ mod tests {
             .set_len(len / 2)
             .unwrap();
         let roomy = Limits::of(1 << 30);
-        let cut = extract(open(), kind, "bomb.gz", folder.path(), roomy).unwrap_err();
+        let cut = extract(open(), kind, "bomb.gz", folder.path(), roomy)
+            .unwrap_err()
+            .to_string();
         assert!(cut.contains("corrupt after"), "{cut}");
     }
 

@@ -9,8 +9,9 @@ use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::statfs::{PROC_SUPER_MAGIC, fstatfs};
 
+use super::error::{FetchFileError, FetchWriteError};
 use super::place::Partial;
-use super::{Switch, disk, too_large, with_fs_user};
+use super::{Switch, with_fs_user};
 
 /// Copies `source`, opened as `user`, and returns its length. Blocks.
 pub(super) fn copy(
@@ -19,14 +20,12 @@ pub(super) fn copy(
     executable: bool,
     size_max: u64,
     user: Option<&Switch>,
-) -> Result<u64, String> {
+) -> Result<u64, FetchFileError> {
     let file = with_fs_user(user, || open(source))
-        .map_err(|errno| format!("cannot act as the task's user: {}", errno.desc()))??;
-    let metadata = file.metadata().map_err(|error| error.to_string())?;
+        .map_err(|errno| FetchFileError::SwitchUser { errno })??;
+    let metadata = file.metadata().map_err(FetchFileError::Read)?;
     if !metadata.is_file() {
-        return Err(
-            "it is not a regular file; specify a file, or an archive of the directory".to_owned(),
-        );
+        return Err(FetchFileError::NotRegularFile);
     }
     let mode = mode(metadata.mode(), executable);
     copy_open(file, partial, mode, size_max)
@@ -34,8 +33,7 @@ pub(super) fn copy(
 
 /// The kernel lets every thread of the agent into `/proc/self`, whatever its user, and from there
 /// to all files that the agent has open.
-fn open(source: &Path) -> Result<File, String> {
-    let in_proc = || "it is in /proc or its links form a loop; name a file on a disk".to_owned();
+fn open(source: &Path) -> Result<File, FetchFileError> {
     // Not blocking: opening a pipe by mistake must not hold a fetch for ever.
     let how = OpenHow::new()
         .flags(OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)
@@ -44,11 +42,11 @@ fn open(source: &Path) -> Result<File, String> {
         Ok(file)
             if fstatfs(&file).is_ok_and(|found| found.filesystem_type() == PROC_SUPER_MAGIC) =>
         {
-            Err(in_proc())
+            Err(FetchFileError::InProc)
         }
         Ok(file) => Ok(file.into()),
-        Err(Errno::ELOOP) => Err(in_proc()),
-        Err(errno) => Err(io::Error::from(errno).to_string()),
+        Err(Errno::ELOOP) => Err(FetchFileError::InProc),
+        Err(errno) => Err(FetchFileError::Read(errno.into())),
     }
 }
 
@@ -63,15 +61,15 @@ pub(super) fn copy_open(
     mut partial: Partial,
     mode: u32,
     size_max: u64,
-) -> Result<u64, String> {
-    let size = file.metadata().map_err(|error| error.to_string())?.len();
+) -> Result<u64, FetchFileError> {
+    let size = file.metadata().map_err(FetchFileError::Read)?.len();
     if size > size_max {
-        return Err(too_large(size, size_max));
+        return Err(FetchFileError::TooLarge { size, size_max });
     }
-    let copied = io::copy(&mut (&mut file).take(size_max), &mut partial.file)
-        .map_err(|error| disk(&error))?;
+    let copied =
+        io::copy(&mut (&mut file).take(size_max), &mut partial.file).map_err(FetchWriteError)?;
     if copied < size {
-        return Err(format!("only {copied} of {size} bytes could be read"));
+        return Err(FetchFileError::ShortRead { copied, size });
     }
     partial.finish(mode)?;
     Ok(copied)
@@ -84,7 +82,12 @@ mod tests {
 
     use super::*;
 
-    fn to(source: &Path, target: &Path, executable: bool, size_max: u64) -> Result<u64, String> {
+    fn to(
+        source: &Path,
+        target: &Path,
+        executable: bool,
+        size_max: u64,
+    ) -> Result<u64, FetchFileError> {
         let partial = Partial::create(target, None)?;
         copy(source, partial, executable, size_max, None)
     }
@@ -108,9 +111,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (source, target) = (folder.path().join("s"), folder.path().join("t"));
         fs::write(&source, "12345").unwrap();
-        let error = to(&source, &target, false, 4).unwrap_err();
+        let error = to(&source, &target, false, 4).unwrap_err().to_string();
         assert!(error.contains("5 bytes") && error.contains('4'), "{error}");
-        let error = to(folder.path(), &target, false, 4).unwrap_err();
+        let error = to(folder.path(), &target, false, 4)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("not a regular file"), "{error}");
         assert!(!target.exists());
     }

@@ -10,6 +10,7 @@
 mod cache;
 mod client;
 mod download;
+mod error;
 mod extract;
 mod local;
 mod place;
@@ -31,6 +32,8 @@ use super::core::launch::Uri;
 use super::outcomes::Outcomes;
 use cache::Cache;
 pub(crate) use client::web;
+use error::FetchFileError;
+pub(crate) use error::FetchUrisError;
 use extract::{Kind, Limits};
 use place::{Partial, base_name, output_name};
 pub use proxy::Proxies;
@@ -107,7 +110,7 @@ impl Fetcher {
         uris: &[Uri],
         sandbox: &Path,
         user: Option<&Switch>,
-    ) -> Result<(), String> {
+    ) -> Result<(), FetchUrisError> {
         let fetched = self.fetch_all(uris, sandbox, user).await;
         self.fetches.count(&fetched);
         fetched
@@ -118,15 +121,17 @@ impl Fetcher {
         uris: &[Uri],
         sandbox: &Path,
         user: Option<&Switch>,
-    ) -> Result<(), String> {
+    ) -> Result<(), FetchUrisError> {
         // The user may have no permission for the directories above the sandbox.
-        let opened =
-            File::open(sandbox).map_err(|error| format!("cannot open the sandbox: {error}"))?;
+        let opened = File::open(sandbox).map_err(|error| FetchUrisError::OpenSandbox { error })?;
         let sandbox = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
         for uri in uris {
             self.fetch_one(uri, &sandbox, user)
                 .await
-                .map_err(|reason| format!("cannot fetch {}: {reason}", uri.value))?;
+                .map_err(|error| FetchUrisError::Uri {
+                    uri: uri.value.clone(),
+                    error: Box::new(error),
+                })?;
         }
         Ok(())
     }
@@ -136,7 +141,7 @@ impl Fetcher {
         uri: &Uri,
         sandbox: &Path,
         user: Option<&Switch>,
-    ) -> Result<(), String> {
+    ) -> Result<(), FetchFileError> {
         let target = sandbox.join(output_name(uri, sandbox)?);
         // An executable is wanted as it is (Mesos, `fetcher.md`).
         let kind = if uri.extract && !uri.executable {
@@ -184,7 +189,7 @@ impl Fetcher {
         partial: Partial,
         executable: bool,
         user: Option<&Switch>,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, FetchFileError> {
         let FetcherSettings {
             size_max,
             stall_timeout,
@@ -214,8 +219,8 @@ impl Fetcher {
         uri: &Uri,
         sandbox: &Path,
         user: Option<&Switch>,
-    ) -> Result<(), String> {
-        let archive = archive.map_err(|error| error.to_string())?;
+    ) -> Result<(), FetchFileError> {
+        let archive = archive.map_err(FetchFileError::Read)?;
         let name = base_name(&uri.value).to_owned();
         let (sandbox, user) = (sandbox.to_owned(), user.cloned());
         let limits = Limits::of(self.settings.size_max);
@@ -232,18 +237,18 @@ impl Fetcher {
         target: &Path,
         uri: &Uri,
         user: Option<&Switch>,
-    ) -> Result<(), String> {
-        let file = File::open(cached).map_err(|error| error.to_string())?;
+    ) -> Result<(), FetchFileError> {
+        let file = File::open(cached).map_err(FetchFileError::Read)?;
         let partial = Partial::create(target, user)?;
         let size_max = self.settings.size_max;
-        let mode = file.metadata().map_err(|error| error.to_string())?.mode();
+        let mode = file.metadata().map_err(FetchFileError::Read)?.mode();
         let mode = local::mode(mode, uri.executable);
         on_a_thread(move || local::copy_open(file, partial, mode, size_max).map(drop)).await
     }
 }
 
 /// The path that a URI without `http` names.
-fn source_path(uri: &str) -> Result<&Path, String> {
+fn source_path(uri: &str) -> Result<&Path, FetchFileError> {
     let path = match uri.split_at_checked(7) {
         Some((scheme, path)) if scheme.eq_ignore_ascii_case("file://") => path,
         _ => uri,
@@ -252,54 +257,37 @@ fn source_path(uri: &str) -> Result<&Path, String> {
         return Ok(Path::new(path));
     }
     Err(match path.split_once("://") {
-        Some((scheme, _)) => format!(
-            "the scheme {scheme} is not supported; use https://, http://, file:// or an absolute \
-             path"
-        ),
-        None => "it is neither an absolute path nor a URI with a scheme".to_owned(),
+        Some((scheme, _)) => FetchFileError::UnsupportedScheme {
+            scheme: scheme.to_owned(),
+        },
+        None => FetchFileError::RelativePath,
     })
 }
 
 /// Runs `work` on a thread of its own, which may take on a task's user for good.
 async fn on_a_thread<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+    work: impl FnOnce() -> Result<T, FetchFileError> + Send + 'static,
+) -> Result<T, FetchFileError> {
     let (done, result) = tokio::sync::oneshot::channel();
     std::thread::Builder::new()
         .name("fetch".to_owned())
         .spawn(move || {
             let _ = done.send(work());
         })
-        .map_err(|error| format!("cannot start a thread: {error}"))?;
-    result
-        .await
-        .unwrap_or_else(|_| Err("processing was aborted: the file is malformed".to_owned()))
+        .map_err(|error| FetchFileError::StartThread { error })?;
+    result.await.unwrap_or(Err(FetchFileError::Aborted))
 }
 
 /// Makes the calling thread touch files as the task's user, for good: what the user may not read,
 /// its tasks may not have fetched.
-fn become_user(user: Option<&Switch>) -> Result<(), String> {
+fn become_user(user: Option<&Switch>) -> Result<(), FetchFileError> {
     let Some((uid, gid, groups)) = user else {
         return Ok(());
     };
-    act_as(*uid, *gid, groups)
-        .map_err(|errno| format!("cannot act as the task's user: {}", errno.desc()))
+    act_as(*uid, *gid, groups).map_err(|errno| FetchFileError::SwitchUser { errno })
 }
 
 /// Does `work` with the file permissions of the task's user.
 fn as_user<T>(user: Option<&Switch>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     with_fs_user(user, work)?
-}
-
-fn disk(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            format!("{error}; free space on the agent's disk")
-        }
-        _ => error.to_string(),
-    }
-}
-
-fn too_large(size: u64, max: u64) -> String {
-    format!("it has at least {size} bytes, and the limit is {max}; raise --fetch-size-max")
 }

@@ -1,32 +1,31 @@
 //! Where a fetched file goes, and files that are there only once they are whole.
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use allotment_proto::output_files::{HIDDEN, PLAIN, are_hidden};
 
-use super::{Switch, as_user, disk};
+use super::error::{FetchFileError, FetchWriteError};
+use super::{Switch, as_user};
 use crate::core::launch::Uri;
 
 /// Where a file goes, relative to the sandbox.
-pub(super) fn output_name(uri: &Uri, sandbox: &Path) -> Result<PathBuf, String> {
+pub(super) fn output_name(uri: &Uri, sandbox: &Path) -> Result<PathBuf, FetchFileError> {
     let name = uri
         .output_file
         .as_deref()
         .unwrap_or_else(|| base_name(&uri.value));
     let relative = Path::new(name);
     if !is_inside(relative) {
-        return Err(format!(
-            "its output file {name:?} is not a path inside the sandbox; give a relative one \
-             without `..`"
-        ));
+        return Err(FetchFileError::OutputOutsideSandbox {
+            name: name.to_owned(),
+        });
     }
     if is_output(relative, sandbox) {
-        return Err(format!(
-            "its output file {name:?} would overwrite the task's stdout or stderr; rename it"
-        ));
+        return Err(FetchFileError::OutputIsStdio {
+            name: name.to_owned(),
+        });
     }
     Ok(relative.to_owned())
 }
@@ -65,7 +64,7 @@ pub(super) struct Partial {
 
 impl Partial {
     /// Makes the file and the folders above it, all of them the user's.
-    pub(super) fn create(path: &Path, user: Option<&Switch>) -> Result<Self, String> {
+    pub(super) fn create(path: &Path, user: Option<&Switch>) -> Result<Self, FetchFileError> {
         // As the user, whose other tasks and earlier archives can put links into the sandbox.
         let made = as_user(user, || {
             if let Some(folder) = path.parent() {
@@ -80,7 +79,7 @@ impl Partial {
                 .open(path)
         });
         Ok(Self {
-            file: made.map_err(|error: io::Error| disk(&error))?,
+            file: made.map_err(FetchWriteError)?,
             path: path.to_owned(),
             user: user.cloned(),
             finished: false,
@@ -88,10 +87,9 @@ impl Partial {
     }
 
     /// It is whole and stays.
-    pub(super) fn finish(mut self, mode: u32) -> Result<(), String> {
+    pub(super) fn finish(mut self, mode: u32) -> Result<(), FetchFileError> {
         let mode = fs::Permissions::from_mode(mode);
-        as_user(self.user.as_ref(), || self.file.set_permissions(mode))
-            .map_err(|error| disk(&error))?;
+        as_user(self.user.as_ref(), || self.file.set_permissions(mode)).map_err(FetchWriteError)?;
         self.finished = true;
         Ok(())
     }
@@ -122,7 +120,9 @@ mod tests {
     #[test]
     fn an_output_file_cannot_leave_the_sandbox() {
         for output in ["../x", "/etc/x", "a/../../x", "", ".", "stdout"] {
-            let error = output_name(&uri("/data/x", Some(output)), "/none".as_ref()).unwrap_err();
+            let error = output_name(&uri("/data/x", Some(output)), "/none".as_ref())
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(&format!("{output:?}")), "{error}");
         }
         let named = output_name(&uri("http://h/a/b.txt?x=/../y", None), "/none".as_ref()).unwrap();

@@ -44,7 +44,7 @@ impl Proxies {
     ///
     /// # Errors
     /// The proxy's address is invalid.
-    pub(super) fn for_uri(&self, uri: &Uri) -> Result<Option<Proxy>, String> {
+    pub(super) fn for_uri(&self, uri: &Uri) -> Result<Option<Proxy>, ProxyAddressError> {
         self.of(uri).map(Proxy::parse).transpose()
     }
 
@@ -98,6 +98,26 @@ fn is_in(ip: IpAddr, network: &str) -> bool {
     ip_len == base_len && length <= ip_len && differ.unwrap_or(0) == 0
 }
 
+/// The address of a proxy is invalid.
+#[derive(Debug, thiserror::Error)]
+#[error("the proxy {address} cannot be used: {cause}; write http://HOST:PORT")]
+pub(super) struct ProxyAddressError {
+    /// Without the user and password.
+    address: String,
+    cause: ProxyAddressCause,
+}
+
+/// What is wrong with the address of a proxy.
+#[derive(Debug, thiserror::Error)]
+enum ProxyAddressCause {
+    #[error("{scheme}:// is not supported")]
+    Scheme { scheme: String },
+    #[error(transparent)]
+    Url(#[from] url::ParseError),
+    #[error(transparent)]
+    Uri(#[from] http::uri::InvalidUri),
+}
+
 /// An HTTP proxy.
 #[derive(Debug)]
 pub(super) struct Proxy {
@@ -108,23 +128,27 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, ProxyAddressError> {
         /// As for curl.
         const DEFAULT_PORT: u16 = 1080;
         let without_password = text.rsplit_once('@').map_or(text, |(_, address)| address);
-        let invalid = |why: &dyn fmt::Display| {
-            format!("the proxy {without_password} cannot be used: {why}; write http://HOST:PORT")
+        let invalid = |cause| ProxyAddressError {
+            address: without_password.to_owned(),
+            cause,
         };
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
         if scheme != "http" {
-            return Err(invalid(&format!("{scheme}:// is not supported")));
+            let scheme = scheme.to_owned();
+            return Err(invalid(ProxyAddressCause::Scheme { scheme }));
         }
         // With the scheme `http`, an explicit port 80 could not be told from none.
-        let url = Url::parse(&format!("proxy://{rest}")).map_err(|error| invalid(&error))?;
+        let url = Url::parse(&format!("proxy://{rest}")).map_err(|error| invalid(error.into()))?;
         let host = url.host_str().unwrap_or_default();
         let address = format!("http://{host}:{}", url.port().unwrap_or(DEFAULT_PORT));
         Ok(Self {
-            address: address.parse().map_err(|error| invalid(&error))?,
+            address: address
+                .parse::<Uri>()
+                .map_err(|error| invalid(error.into()))?,
             login: login_in(&url),
         })
     }
@@ -191,7 +215,9 @@ mod tests {
             assert_eq!(proxy.to_string(), shown);
             assert_eq!(proxy.login, login.map(HeaderValue::from_static));
         }
-        let error = Proxy::parse("socks5://u:secret@one").unwrap_err();
+        let error = Proxy::parse("socks5://u:secret@one")
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("socks5://") && !error.contains("secret"));
     }
 }

@@ -1,6 +1,6 @@
 //! Verifies the certificates of registries and download servers.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use allotment_security::verify::identify;
@@ -9,36 +9,55 @@ use allotment_types::Timestamp;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
+/// Why the TLS configuration for downloads could not be built.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchTlsError {
+    #[error("{path} cannot be used: {error}")]
+    ReadAuthorities { path: PathBuf, error: pem::Error },
+    #[error("{path} cannot be used: {error}")]
+    InvalidAuthority { path: PathBuf, error: Error },
+    #[error(transparent)]
+    Protocols(Error),
+}
+
 /// A TLS configuration that trusts the machine's certificates and those in the operator's `file`.
 /// Reading them takes some milliseconds.
 ///
 /// # Errors
 /// The file cannot be used.
-pub(super) fn config(file: Option<&Path>, cluster: &Credentials) -> Result<ClientConfig, String> {
+pub(super) fn config(
+    file: Option<&Path>,
+    cluster: &Credentials,
+) -> Result<ClientConfig, FetchTlsError> {
     // A damaged or empty system store shows when a server is not trusted.
     let mut verifier = Verifier::new(rustls_native_certs::load_native_certs().certs);
     verifier.cluster = cluster.clone();
     if let Some(path) = file {
-        let failed =
-            |why: &dyn std::fmt::Display| format!("{} cannot be used: {why}", path.display());
-        for certificate in CertificateDer::pem_file_iter(path).map_err(|error| failed(&error))? {
-            let certificate = certificate.map_err(|error| failed(&error))?;
+        let failed = |error| FetchTlsError::ReadAuthorities {
+            path: path.to_owned(),
+            error,
+        };
+        for certificate in CertificateDer::pem_file_iter(path).map_err(failed)? {
+            let certificate = certificate.map_err(failed)?;
             let added = verifier.roots.add(certificate.clone());
-            added.map_err(|error| failed(&error))?;
+            added.map_err(|error| FetchTlsError::InvalidAuthority {
+                path: path.to_owned(),
+                error,
+            })?;
             verifier.listed.push(certificate);
         }
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     Ok(ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+        .map_err(FetchTlsError::Protocols)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth())

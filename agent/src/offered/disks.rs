@@ -11,6 +11,7 @@ use allotment_proto::mesos;
 use allotment_types::Resources;
 use allotment_types::resources::DiskSource;
 
+use super::error::{DiskRootError, ResourcesFlagError, UnusableDiskError};
 use crate::containerizer::supervisor::sandbox::volumes::has_foreign_files;
 
 fn is_mount(disk: &DiskSource) -> bool {
@@ -18,30 +19,27 @@ fn is_mount(disk: &DiskSource) -> bool {
 }
 
 /// Rejects what a sum of the entries would hide: an empty disk, or a MOUNT disk in pieces.
-pub(super) fn check_declared(wire: &[mesos::Resource]) -> Result<(), String> {
+pub(super) fn check_declared(wire: &[mesos::Resource]) -> Result<(), ResourcesFlagError> {
     let mut seen = Vec::new();
     for entry in wire {
         if entry.disk.as_ref().is_none_or(|disk| disk.source.is_none()) {
             continue;
         }
-        let one = resources_from_wire(std::slice::from_ref(entry));
-        let one = one.map_err(|error| error.to_string())?;
+        let one = resources_from_wire(std::slice::from_ref(entry))?;
         let Some(disk) = one.iter().find_map(|(_, lot, _)| lot.disk_source()) else {
-            return Err("a PATH or MOUNT disk has the size 0; give its size in MiB".to_owned());
+            return Err(ResourcesFlagError::EmptyDisk);
         };
         if is_mount(disk) && seen.contains(disk) {
-            return Err(format!(
-                "the MOUNT disk {} is listed twice; it cannot be split, so list it once or make \
-                 it a PATH disk",
-                disk.root()
-            ));
+            return Err(ResourcesFlagError::DuplicateMountDisk {
+                root: disk.root().to_owned(),
+            });
         }
         seen.push(disk.clone());
     }
     Ok(())
 }
 
-pub(super) fn check_roots(resources: &Resources, work_dir: &Path) -> Result<(), String> {
+pub(super) fn check_roots(resources: &Resources, work_dir: &Path) -> Result<(), UnusableDiskError> {
     let work_dir = resolved(work_dir);
     let mut seen: Vec<(&DiskSource, PathBuf)> = Vec::new();
     for disk in resources.iter().filter_map(|(_, lot, _)| lot.disk_source()) {
@@ -49,8 +47,11 @@ pub(super) fn check_roots(resources: &Resources, work_dir: &Path) -> Result<(), 
         if seen.iter().any(|(other, _)| *other == disk) {
             continue;
         }
-        let root = check_root(disk, &work_dir, &seen)
-            .map_err(|why| format!("the {} disk {} {why}", disk.kind(), disk.root()))?;
+        let root = check_root(disk, &work_dir, &seen).map_err(|error| UnusableDiskError {
+            kind: disk.kind(),
+            root: disk.root().to_owned(),
+            error,
+        })?;
         seen.push((disk, root));
     }
     Ok(())
@@ -61,15 +62,15 @@ fn check_root(
     disk: &DiskSource,
     work_dir: &Path,
     others: &[(&DiskSource, PathBuf)],
-) -> Result<PathBuf, String> {
+) -> Result<PathBuf, DiskRootError> {
     let given = Path::new(disk.root());
     if !given.is_absolute() || given.components().any(|part| part == Component::ParentDir) {
-        return Err("needs an absolute `root` without `..`".to_owned());
+        return Err(DiskRootError::NotAbsolute);
     }
-    let unusable = |error| format!("cannot be opened: {error}; create or mount that directory");
+    let unusable = |error| DiskRootError::Open { error };
     let root = given.canonicalize().map_err(unusable)?;
     if !root.is_dir() {
-        return Err("is not a directory; give the directory where the disk is mounted".to_owned());
+        return Err(DiskRootError::NotDirectory);
     }
     let area = |disk: &DiskSource, root: &Path| {
         if is_mount(disk) {
@@ -81,25 +82,19 @@ fn check_root(
     let own = area(disk, &root);
     let overlaps = |other: &Path| own.starts_with(other) || other.starts_with(&own);
     if overlaps(work_dir) {
-        return Err(format!(
-            "overlaps the work directory {}; choose a directory outside it",
-            work_dir.display()
-        ));
+        return Err(DiskRootError::OverlapsWorkDir {
+            work_dir: work_dir.to_owned(),
+        });
     }
     if let Some((other, _)) = others.iter().find(|(d, root)| overlaps(&area(d, root))) {
-        return Err(format!(
-            "overlaps the {} disk {}; give each disk its own directory",
-            other.kind(),
-            other.root()
-        ));
+        return Err(DiskRootError::OverlapsDisk {
+            kind: other.kind(),
+            root: other.root().to_owned(),
+        });
     }
     if is_mount(disk) {
         if has_foreign_files(work_dir, given).map_err(unusable)? {
-            return Err(
-                "contains files that belong to no volume of this agent, and creating a volume \
-                 would delete them; move them away, or make it a PATH disk"
-                    .to_owned(),
-            );
+            return Err(DiskRootError::ForeignFiles);
         }
         let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
         if root.parent().and_then(device) == device(&root) {

@@ -413,7 +413,10 @@ fn the_fuller_the_disk_the_earlier_sandboxes_go() {
 /// What may happen to an agent, in any order.
 #[derive(Debug, Clone)]
 enum Happening {
-    Launch(u8, u8),
+    Launch {
+        id: u8,
+        cpus: u8,
+    },
     Start(u8),
     Exit(u8, i32),
     Kill(u8),
@@ -429,7 +432,7 @@ enum Happening {
 
 fn happening() -> impl Strategy<Value = Happening> {
     prop_oneof![
-        4 => (0_u8..6, 0_u8..3).prop_map(|(id, cpus)| Happening::Launch(id, cpus)),
+        4 => (0_u8..6, 0_u8..3).prop_map(|(id, cpus)| Happening::Launch { id, cpus }),
         3 => (0_u8..8).prop_map(Happening::Start),
         3 => (0_u8..8, 0..3).prop_map(|(n, code)| Happening::Exit(n, code)),
         2 => (0_u8..6).prop_map(Happening::Kill),
@@ -549,7 +552,7 @@ proptest! {
         let mut seen = Observer::default();
         for happening in happenings {
             match happening {
-                Happening::Launch(id, cpus) => {
+                Happening::Launch { id, cpus } => {
                     a.launch(vec![task(&format!("t{id}"), &format!("cpus:{cpus}; mem:100"))]);
                 }
                 Happening::Start(n) => {

@@ -371,9 +371,19 @@ fn known(a: &Agent) -> Vec<ContainerId> {
 enum Happening {
     Task(u8),
     /// One of this name in the task, or in the one of the other name there.
-    Nested(u8, u8, Option<u8>),
-    End(u8, u8),
-    Remove(u8, u8),
+    Nested {
+        task: u8,
+        nested: u8,
+        above: Option<u8>,
+    },
+    End {
+        task: u8,
+        nested: u8,
+    },
+    Remove {
+        task: u8,
+        nested: u8,
+    },
     Obey(u8),
     /// The core hears of every start and end before it can do anything about it.
     Hear,
@@ -387,9 +397,9 @@ fn happening() -> impl Strategy<Value = Happening> {
     prop_oneof![
         1 => (0..3u8).prop_map(Happening::Task),
         4 => (0..3u8, 0..3u8, prop::option::of(0..3u8))
-            .prop_map(|(t, n, above)| Happening::Nested(t, n, above)),
-        1 => (0..3u8, 0..3u8).prop_map(|(t, n)| Happening::End(t, n)),
-        1 => (0..3u8, 0..3u8).prop_map(|(t, n)| Happening::Remove(t, n)),
+            .prop_map(|(t, n, above)| Happening::Nested { task: t, nested: n, above }),
+        1 => (0..3u8, 0..3u8).prop_map(|(t, n)| Happening::End { task: t, nested: n }),
+        1 => (0..3u8, 0..3u8).prop_map(|(t, n)| Happening::Remove { task: t, nested: n }),
         3 => (0..6u8).prop_map(Happening::Obey),
         2 => Just(Happening::Hear),
         2 => any::<u8>().prop_map(Happening::Exit),
@@ -427,19 +437,19 @@ proptest! {
                         tasks.insert(t, container);
                     }
                 }
-                Happening::Nested(t, n, above) => {
+                Happening::Nested { task: t, nested: n, above } => {
                     if let Some(parents) = parents(&tasks, t, above) {
                         let nested = NestedId { name: format!("n{n}"), parents };
                         order(&mut a, &nested, program());
                     }
                 }
-                Happening::End(t, n) => {
+                Happening::End { task: t, nested: n } => {
                     if let Some(parents) = parents(&tasks, t, None) {
                         let nested = NestedId { name: format!("n{n}"), parents };
                         order(&mut a, &nested, NestedOrder::End(Harshness::Destroy));
                     }
                 }
-                Happening::Remove(t, n) => {
+                Happening::Remove { task: t, nested: n } => {
                     if let Some(parents) = parents(&tasks, t, None) {
                         let nested = NestedId { name: format!("n{n}"), parents };
                         order(&mut a, &nested, NestedOrder::Remove);

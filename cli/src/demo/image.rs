@@ -58,7 +58,8 @@ async fn run(story: &mut Story) -> anyhow::Result<String> {
 async fn can_isolate(story: &Story) -> anyhow::Result<Result<(), String>> {
     if !nix::unistd::geteuid().is_root() {
         let ask = || LauncherCommand::default().gives_images();
-        return Ok(tokio::task::spawn_blocking(ask).await?);
+        let ready = tokio::task::spawn_blocking(ask).await?;
+        return Ok(ready.map_err(|error| error.to_string()));
     }
     let mut operator = story.ctx.operator().await?;
     let agents = operator.list_agents(ListAgentsRequest {}).await?;

@@ -8,6 +8,7 @@
 //! derives the next steps from the live tasks, so recovery needs no separate path.
 
 mod attempt;
+mod error;
 mod probes;
 mod spec;
 

@@ -9,12 +9,15 @@ use allotment_types::TaskId;
 
 use super::super::check::{self, Probe, Which};
 use super::super::exec::Command;
+use super::error::{
+    InvalidLifecycleError, LifecycleSpecError, NoMainTaskError, ProbeSpecError, TimeTooShortError,
+};
 use super::probes::{Exchange, Prober, Request};
 
 /// A shorter backoff or interval would keep the agent busy with one task.
 const PAUSE_MIN: f64 = 0.01;
-const ARGUMENTS_MAX: usize = 10_000;
-const HEADERS_MAX: usize = 100;
+pub(super) const ARGUMENTS_MAX: usize = 10_000;
+pub(super) const HEADERS_MAX: usize = 100;
 
 /// The settings that decide when a task starts, restarts and stops.
 #[derive(Debug)]
@@ -45,24 +48,22 @@ pub(in super::super) fn lifecycle_of(info: &mesos::TaskInfo) -> Option<&allot::L
 impl Spec {
     /// # Errors
     /// The invalid field, as a clause that follows "task X".
-    pub(in super::super) fn of(wire: &allot::Lifecycle) -> Result<Self, String> {
-        Self::read(wire).map_err(|why| format!("has an invalid lifecycle: {why}"))
+    pub(in super::super) fn of(wire: &allot::Lifecycle) -> Result<Self, InvalidLifecycleError> {
+        Self::read(wire).map_err(|error| InvalidLifecycleError { error })
     }
 
-    fn read(wire: &allot::Lifecycle) -> Result<Self, String> {
+    fn read(wire: &allot::Lifecycle) -> Result<Self, LifecycleSpecError> {
         if let Some(stage) = wire.stage.filter(|n| Stage::try_from(*n).is_err()) {
-            return Err(format!("`stage` is {stage}; use MAIN, INIT or SIDECAR"));
+            return Err(LifecycleSpecError::Stage { stage });
         }
         if let Some(restart) = wire.restart.filter(|n| Restart::try_from(*n).is_err()) {
-            return Err(format!(
-                "`restart` is {restart}; use NEVER, ON_FAILURE or ALWAYS"
-            ));
+            return Err(LifecycleSpecError::Restart { restart });
         }
         if wire.independent() && wire.stage() != Stage::Main {
-            return Err("`independent` applies only to MAIN tasks; omit it".to_owned());
+            return Err(LifecycleSpecError::IndependentNotMain);
         }
         if wire.address_placeholder.as_deref() == Some("") {
-            return Err("`address_placeholder` is empty; give a text, or omit it".to_owned());
+            return Err(LifecycleSpecError::EmptyPlaceholder);
         }
         let probes = [
             (Which::Startup, "startup_probe", &wire.startup_probe),
@@ -70,11 +71,14 @@ impl Spec {
             (Which::Readiness, "readiness_probe", &wire.readiness_probe),
         ];
         let probes = probes.into_iter().filter_map(|(which, field, probe)| {
-            Some(prober(which, probe.as_ref()?).map_err(|why| format!("in `{field}`, {why}")))
+            Some(
+                prober(which, probe.as_ref()?)
+                    .map_err(|error| LifecycleSpecError::Probe { field, error }),
+            )
         });
-        let hook = |field: &str, hook: &Option<allot::ProbeAction>| {
+        let hook = |field: &'static str, hook: &Option<allot::ProbeAction>| {
             let hook = hook.as_ref().map(action).transpose();
-            hook.map_err(|why| format!("in `{field}`, {why}"))
+            hook.map_err(|error| LifecycleSpecError::Probe { field, error })
         };
         let backoff = seconds("backoff_seconds", wire.backoff_seconds(), PAUSE_MIN)?;
         let backoff_max = seconds("max_backoff_seconds", wire.max_backoff_seconds(), PAUSE_MIN)?;
@@ -112,7 +116,7 @@ impl Spec {
 /// A sentence, if the group has no MAIN task.
 pub(in super::super) fn complete_group(
     tasks: &mut [(TaskId, mesos::TaskInfo)],
-) -> Result<(), String> {
+) -> Result<(), NoMainTaskError> {
     if tasks.iter().all(|(_, task)| lifecycle_of(task).is_none()) {
         return Ok(());
     }
@@ -128,24 +132,24 @@ pub(in super::super) fn complete_group(
     }
     match has_main {
         true => Ok(()),
-        false => Err("the group has only INIT and SIDECAR tasks; add a MAIN task".to_owned()),
+        false => Err(NoMainTaskError),
     }
 }
 
-fn prober(which: Which, wire: &allot::Probe) -> Result<Prober, String> {
+fn prober(which: Which, wire: &allot::Probe) -> Result<Prober, ProbeSpecError> {
     let Action::Probe(probe) = action(&wire.action)? else {
-        return Err("`sleep_seconds` is only for hooks; use another action".to_owned());
+        return Err(ProbeSpecError::SleepInProbe);
     };
     for (field, count) in [
         ("successes", wire.successes()),
         ("failures", wire.failures()),
     ] {
         if count == 0 {
-            return Err(format!("`{field}` is 0; give 1 or more"));
+            return Err(ProbeSpecError::ZeroThreshold { field });
         }
     }
     if which == Which::Readiness && wire.grace_seconds.is_some() {
-        return Err("`grace_seconds` is set, but this probe stops nothing; omit it".to_owned());
+        return Err(ProbeSpecError::GraceOnReadiness);
     }
     let grace = wire.grace_seconds;
     Ok(Prober {
@@ -161,16 +165,16 @@ fn prober(which: Which, wire: &allot::Probe) -> Result<Prober, String> {
     })
 }
 
-fn action(wire: &allot::ProbeAction) -> Result<Action, String> {
+fn action(wire: &allot::ProbeAction) -> Result<Action, ProbeSpecError> {
     let (port, exchange) = match &wire.action {
         None => {
-            return Err("no action is set; set `command`, `http`, `tcp_port` or `grpc`".to_owned());
+            return Err(ProbeSpecError::NoAction);
         }
         Some(WireAction::Command(_) | WireAction::SleepSeconds(_)) if wire.on_loopback() => {
-            return Err("`on_loopback` is set without a network action; omit it".to_owned());
+            return Err(ProbeSpecError::LoopbackWithoutNetwork);
         }
         Some(WireAction::SleepSeconds(time)) => {
-            return seconds("sleep_seconds", *time, 0.0).map(Action::Sleep);
+            return Ok(Action::Sleep(seconds("sleep_seconds", *time, 0.0)?));
         }
         Some(WireAction::Command(wire)) => return command(&wire.argv).map(Action::Probe),
         Some(WireAction::TcpPort(port)) => (*port, Exchange::Tcp),
@@ -178,24 +182,21 @@ fn action(wire: &allot::ProbeAction) -> Result<Action, String> {
         Some(WireAction::Http(wire)) => (wire.port, http_get(wire)?),
     };
     Ok(Action::Probe(Probe::Request(Box::new(Request {
-        port: check::port(port).map_err(|what| format!("it asks for {what}"))?,
+        port: check::port(port).map_err(|error| ProbeSpecError::Port { error })?,
         on_loopback: wire.on_loopback(),
         exchange,
     }))))
 }
 
-fn command(argv: &[String]) -> Result<Probe, String> {
+fn command(argv: &[String]) -> Result<Probe, ProbeSpecError> {
     let Some(program) = argv.first().filter(|program| !program.is_empty()) else {
-        return Err("`command.argv` names no program; give at least one word".to_owned());
+        return Err(ProbeSpecError::NoProgram);
     };
     if argv.len() > ARGUMENTS_MAX {
-        return Err(format!(
-            "`command.argv` has {} words; the limit is {ARGUMENTS_MAX}",
-            argv.len()
-        ));
+        return Err(ProbeSpecError::TooManyArguments { count: argv.len() });
     }
     if argv.iter().any(|word| word.contains('\0')) {
-        return Err("`command.argv` contains a NUL byte; remove it".to_owned());
+        return Err(ProbeSpecError::NulInArgument);
     }
     Ok(Probe::Command(Box::new(Command {
         program: program.clone(),
@@ -205,21 +206,18 @@ fn command(argv: &[String]) -> Result<Probe, String> {
     })))
 }
 
-fn http_get(wire: &allot::probe_action::Http) -> Result<Exchange, String> {
+fn http_get(wire: &allot::probe_action::Http) -> Result<Exchange, ProbeSpecError> {
     let path = match wire.path() {
         path if path.starts_with('/') => path.to_owned(),
         path => format!("/{path}"),
     };
     if path.parse::<http::uri::PathAndQuery>().is_err() {
-        return Err(format!(
-            "`http.path` {path:.200?} is invalid; percent-encode spaces and control characters"
-        ));
+        return Err(ProbeSpecError::HttpPath { path });
     }
     if wire.headers.len() > HEADERS_MAX {
-        return Err(format!(
-            "`http.headers` has {} entries; the limit is {HEADERS_MAX}",
-            wire.headers.len()
-        ));
+        return Err(ProbeSpecError::TooManyHeaders {
+            count: wire.headers.len(),
+        });
     }
     let mut headers = http::HeaderMap::new();
     for header in &wire.headers {
@@ -228,11 +226,9 @@ fn http_get(wire: &allot::probe_action::Http) -> Result<Exchange, String> {
             http::HeaderName::try_from(&header.name),
             http::HeaderValue::try_from(&header.value),
         ) else {
-            return Err(format!(
-                "the header {:.200?} has an invalid name or value; remove control characters, \
-                 and spaces in the name",
-                header.name
-            ));
+            return Err(ProbeSpecError::Header {
+                name: header.name.clone(),
+            });
         };
         value.set_sensitive(true);
         headers.append(name, value);
@@ -245,9 +241,13 @@ fn http_get(wire: &allot::probe_action::Http) -> Result<Exchange, String> {
 }
 
 /// A time that is too long for a [`Duration`] means forever.
-fn seconds(field: &str, value: f64, least: f64) -> Result<Duration, String> {
+fn seconds(field: &'static str, value: f64, least: f64) -> Result<Duration, TimeTooShortError> {
     if value >= least {
         return Ok(Duration::try_from_secs_f64(value).unwrap_or(Duration::MAX));
     }
-    Err(format!("`{field}` is {value}; give {least} or more"))
+    Err(TimeTooShortError {
+        field,
+        value,
+        least,
+    })
 }

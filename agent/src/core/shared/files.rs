@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use allotment_proto::allot;
 use bytes::Bytes;
 
-use super::relative;
+use super::{VolumeFilesError, relative};
 
 /// For all volumes of one executor together.
-const BYTES_MAX: u64 = 3 << 20;
+pub(super) const BYTES_MAX: u64 = 3 << 20;
 /// Each file takes at least a page of memory.
-const FILES_MAX: u64 = 10_000;
+pub(super) const FILES_MAX: u64 = 10_000;
 
 /// Files by their relative paths. No path lies below another, and none starts with `..`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,13 +47,10 @@ impl Size {
     ///
     /// # Errors
     /// It exceeds the limit.
-    pub fn plus(self, other: Self) -> Result<Self, String> {
+    pub fn plus(self, other: Self) -> Result<Self, VolumeFilesError> {
         let (n_files, bytes) = (self.n_files + other.n_files, self.bytes + other.bytes);
         if n_files > FILES_MAX || bytes > BYTES_MAX {
-            return Err(format!(
-                "the executor's volumes would have {n_files} files with {bytes} bytes; the limits \
-                 are {FILES_MAX} files and {BYTES_MAX} bytes"
-            ));
+            return Err(VolumeFilesError::TooLarge { n_files, bytes });
         }
         Ok(Self { n_files, bytes })
     }
@@ -62,7 +59,7 @@ impl Size {
 impl Files {
     /// # Errors
     /// What is invalid, and the fix.
-    pub(super) fn read(asked: &allot::VolumeFiles) -> Result<Self, String> {
+    pub(super) fn read(asked: &allot::VolumeFiles) -> Result<Self, VolumeFilesError> {
         Size::default().plus(Size {
             n_files: asked.files.len() as u64,
             bytes: asked.files.iter().map(|f| f.content.len() as u64).sum(),
@@ -71,30 +68,27 @@ impl Files {
         for file in &asked.files {
             let path = relative(&file.path)?;
             if path.as_os_str().is_empty() || path.to_string_lossy().starts_with("..") {
-                return Err(format!(
-                    "the path {:?} is empty or starts with `..`, which is reserved; rename the file",
-                    file.path
-                ));
+                return Err(VolumeFilesError::ReservedPath {
+                    path: file.path.clone(),
+                });
             }
             let (content, mode) = (file.content.clone(), file.mode());
             if mode > 0o777 {
-                return Err(format!(
-                    "the file {path:?} has the mode 0{mode:o}; use one from 0 to 0777"
-                ));
+                return Err(VolumeFilesError::Mode { path, mode });
             }
             if files.insert(path, File { content, mode }).is_some() {
-                return Err(format!(
-                    "two files have the path {:?}; remove one",
-                    file.path
-                ));
+                return Err(VolumeFilesError::DuplicatePath {
+                    path: file.path.clone(),
+                });
             }
         }
         // Paths are ordered by their components, so what lies below one comes right after it.
         let mut neighbours = files.keys().zip(files.keys().skip(1));
         if let Some((file, below)) = neighbours.find(|(file, next)| next.starts_with(file)) {
-            return Err(format!(
-                "{file:?} is both a file and a directory of {below:?}; rename one"
-            ));
+            return Err(VolumeFilesError::FileIsDirectory {
+                file: file.clone(),
+                below: below.clone(),
+            });
         }
         Ok(Self(files))
     }

@@ -6,6 +6,7 @@ use prost::Message;
 
 use super::super::executor::{Executor, ExecutorKey, Kind};
 use super::super::{ContainerId, Core, Effect, Step};
+use super::error::ReplaceRequestError;
 use super::{Files, described};
 
 /// What the edge does with the shared volumes of a default executor's run.
@@ -51,7 +52,7 @@ impl Core {
                 (request, read)
             }
             Err(error) => {
-                let why = format!("the message is no `allot.v1.ReplaceFiles`: {error}");
+                let why = ReplaceRequestError::Decode { error };
                 (allot::ReplaceFiles::default(), Err(why))
             }
         };
@@ -64,7 +65,7 @@ impl Core {
                 let answer = allot::FilesReplaced {
                     volume: request.volume,
                     id: request.id,
-                    error: Some(why),
+                    error: Some(why.to_string()),
                 };
                 self.on_files_replaced(&run, &answer, step);
             }
@@ -109,16 +110,13 @@ impl Executor {
 fn replacement(
     shared: &allot::SharedVolumes,
     request: &allot::ReplaceFiles,
-) -> Result<Replacement, String> {
+) -> Result<Replacement, ReplaceRequestError> {
     let is_it = |volume: &allot::SharedVolume| {
         volume.name == request.volume
             && matches!(volume.source, Some(shared_volume::Source::Files(_)))
     };
     if !shared.volumes.iter().any(is_it) {
-        return Err(
-            "the executor has no `files` volume of this name; name one from its `shared_volumes`"
-                .to_owned(),
-        );
+        return Err(ReplaceRequestError::UnknownVolume);
     }
     Ok(Replacement {
         volume: request.volume.clone(),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use allotment_types::Timestamp;
 
-use super::{Facts, JOB_AD, MACHINE_AD};
+use super::{Facts, JOB_AD, MACHINE_AD, SqueueError};
 
 /// The agent leaves this long before its job ends, to have output collected. A short job loses a
 /// fifth of its time instead.
@@ -30,14 +30,16 @@ pub(super) fn of_job(facts: &impl Facts, now: Timestamp) -> Option<(Timestamp, &
 }
 
 /// Reads the `[days-][hours:]minutes:seconds` of `squeue --format=%L`.
-pub(super) fn time_left(printed: &str) -> Result<Option<Duration>, String> {
+pub(super) fn time_left(printed: &str) -> Result<Option<Duration>, SqueueError> {
     let text = printed.lines().next().unwrap_or_default().trim();
     if ["UNLIMITED", "NOT_SET"].contains(&text) {
         return Ok(None);
     }
     let parts: Result<Vec<u32>, _> = text.rsplit(['-', ':']).map(str::parse).collect();
     let parts = parts.ok().filter(|parts| (2..=4).contains(&parts.len()));
-    let parts = parts.ok_or_else(|| format!("it printed {text:?} instead of a duration"))?;
+    let parts = parts.ok_or_else(|| SqueueError::Output {
+        text: text.to_owned(),
+    })?;
     let units = parts.into_iter().zip([1, 60, 3600, 86_400]);
     let secs = units.map(|(n, unit)| u64::from(n) * unit).sum();
     Ok(Some(Duration::from_secs(secs)))
@@ -94,10 +96,10 @@ mod tests {
     #[test]
     fn every_form_of_squeue_is_read() {
         let secs = |text| time_left(text).map(|left| left.map(|left| left.as_secs()));
-        assert_eq!(secs("4:59\n"), Ok(Some(299)));
-        assert_eq!(secs("1:00:00\n0:01\n"), Ok(Some(3600)));
-        assert_eq!(secs("2-00:00:01"), Ok(Some(172_801)));
-        assert_eq!(secs("UNLIMITED\n"), Ok(None));
+        assert_eq!(secs("4:59\n").unwrap(), Some(299));
+        assert_eq!(secs("1:00:00\n0:01\n").unwrap(), Some(3600));
+        assert_eq!(secs("2-00:00:01").unwrap(), Some(172_801));
+        assert_eq!(secs("UNLIMITED\n").unwrap(), None);
         for wrong in ["", "INVALID", "7", "1:2:3:4:5"] {
             assert!(secs(wrong).is_err(), "{wrong}");
         }

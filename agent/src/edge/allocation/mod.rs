@@ -141,18 +141,32 @@ pub(super) async fn end(lifecycle: &Lifecycle, started: Timestamp) -> Option<(Ti
     end::earliest(started, lifecycle.lifetime, job_end)
 }
 
+/// Why `squeue` did not report a job's remaining time.
+#[derive(Debug, thiserror::Error)]
+enum SqueueError {
+    #[error("no response within {SQUEUE_TIMEOUT:?}")]
+    Timeout,
+    #[error(transparent)]
+    Run(std::io::Error),
+    #[error("{stderr}")]
+    Failed { stderr: String },
+    #[error("it printed {text:?} instead of a duration")]
+    Output { text: String },
+}
+
 /// The time that a job has left; `None` if it has no limit.
-async fn ask_slurm(job: u64) -> Result<Option<Duration>, String> {
+async fn ask_slurm(job: u64) -> Result<Option<Duration>, SqueueError> {
     let output = tokio::process::Command::new("squeue")
         .args(["--noheader", "--format=%L", &format!("--jobs={job}")])
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output();
     let output = tokio::time::timeout(SQUEUE_TIMEOUT, output).await;
-    let output = output.map_err(|_| format!("no response within {SQUEUE_TIMEOUT:?}"))?;
-    let output = output.map_err(|error| error.to_string())?;
+    let output = output.map_err(|_| SqueueError::Timeout)?;
+    let output = output.map_err(SqueueError::Run)?;
     if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned());
+        let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        return Err(SqueueError::Failed { stderr });
     }
     end::time_left(&String::from_utf8_lossy(&output.stdout))
 }

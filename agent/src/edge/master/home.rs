@@ -10,6 +10,20 @@ use allotment_proto::allot::GetLeaderResponse;
 
 const FILE: &str = "meta/cluster";
 
+/// A master belongs to another cluster than this agent.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "it belongs to cluster {theirs}, and this agent to cluster {ours}; set --master \
+     to the masters of the agent's cluster. To move this machine, stop the agent \
+     with SIGUSR1 and start it with an empty --work-dir. If the registry of its own \
+     cluster is permanently lost, start the new master with --succeeds {ours}: the \
+     agent then joins it and keeps its tasks"
+)]
+pub(in super::super) struct OtherClusterError {
+    ours: String,
+    theirs: String,
+}
+
 /// Shared by all connections of an agent.
 #[derive(Debug, Clone)]
 pub(in super::super) struct Home {
@@ -45,16 +59,13 @@ impl Home {
     ///
     /// # Errors
     /// It is not: both ids, and the ways over.
-    pub(super) fn admit(&self, answer: &GetLeaderResponse) -> Result<(), String> {
+    pub(super) fn admit(&self, answer: &GetLeaderResponse) -> Result<(), OtherClusterError> {
         let theirs = &answer.cluster_id;
         match &*self.cluster() {
-            Some(ours) if !answer.serves(ours) => Err(format!(
-                "it belongs to cluster {theirs}, and this agent to cluster {ours}; set --master \
-                 to the masters of the agent's cluster. To move this machine, stop the agent \
-                 with SIGUSR1 and start it with an empty --work-dir. If the registry of its own \
-                 cluster is permanently lost, start the new master with --succeeds {ours}: the \
-                 agent then joins it and keeps its tasks"
-            )),
+            Some(ours) if !answer.serves(ours) => Err(OtherClusterError {
+                ours: ours.clone(),
+                theirs: theirs.clone(),
+            }),
             _ => Ok(()),
         }
     }
@@ -105,7 +116,7 @@ mod tests {
         home.settle("a");
         let home = Home::read(folder.path());
         assert_eq!(home.admit(&of("a", &[])), Ok(()));
-        let refused = home.admit(&of("b", &["c"])).unwrap_err();
+        let refused = home.admit(&of("b", &["c"])).unwrap_err().to_string();
         assert!(
             refused.contains("cluster b") && refused.contains("cluster a"),
             "{refused}"

@@ -13,7 +13,7 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 
-use super::home::Home;
+use super::home::{Home, OtherClusterError};
 use super::link::{describe, status_text};
 use super::standby::Standby;
 
@@ -32,6 +32,25 @@ const SPREAD_MAX: Duration = Duration::from_secs(3);
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
 /// It also waits for this many spreads, and a random part of as many again.
 const STANDBY_SPREADS: u32 = 3;
+
+/// Why the agent did not find a leading master.
+#[derive(Debug, thiserror::Error)]
+pub(in super::super) enum FindLeaderError {
+    #[error("{}", describe(error))]
+    Address { error: tonic::transport::Error },
+    #[error("{}", describe(error))]
+    Connect { error: tonic::transport::Error },
+    #[error(transparent)]
+    OtherCluster(#[from] OtherClusterError),
+    #[error("{}", status_text(status))]
+    Rejected { status: Box<Status> },
+    #[error("it did not report the leader in time")]
+    Timeout,
+    #[error("no leader is elected")]
+    NoLeader,
+    #[error("it reports a stale leader")]
+    StaleLeader,
+}
 
 /// What a leader said for the day on which it is lost.
 #[derive(Debug, Clone)]
@@ -149,7 +168,7 @@ pub(super) struct Leader {
 impl Leader {
     /// Finds the leader: by what the one that was lost said, or its heir, or by the master at
     /// `url`.
-    pub(in super::super) async fn find(url: &str, fence: &Fence) -> Result<Self, String> {
+    pub(in super::super) async fn find(url: &str, fence: &Fence) -> Result<Self, FindLeaderError> {
         // Heirs send agents on one after the other.
         if let Some(elected) = fence.take_elected()
             && let Some((channel, answer)) = search::reach(&Search::of(fence), &elected).await
@@ -186,7 +205,7 @@ impl Leader {
 
     /// Asks the master at `url`, which waits with us until somebody leads. An agent that `returns`
     /// has not waited its part of the spread.
-    async fn ask_for(url: &str, fence: &Fence, returns: bool) -> Result<Self, String> {
+    async fn ask_for(url: &str, fence: &Fence, returns: bool) -> Result<Self, FindLeaderError> {
         let mut search = Search { fence, returns };
         let found = search::find(&mut search, url).await?;
         let (channel, url) = (found.channel, found.url);
@@ -195,7 +214,7 @@ impl Leader {
         };
         fence.home.admit(&answer)?;
         if !fence.admit(&answer.cluster_id, answer.term) {
-            return Err("it reports a stale leader".to_owned());
+            return Err(FindLeaderError::StaleLeader);
         }
         if search.returns {
             tokio::time::sleep(share_of(answer.spread_seconds)).await;
@@ -360,17 +379,17 @@ impl<'a> Search<'a> {
 }
 
 impl Seeker for Search<'_> {
-    type Error = String;
+    type Error = FindLeaderError;
 
-    async fn connect(&self, url: &str) -> Result<Channel, String> {
+    async fn connect(&self, url: &str) -> Result<Channel, FindLeaderError> {
         let endpoint = endpoint(url, CONNECT_TIMEOUT, KEEPALIVE);
-        let endpoint = endpoint.map_err(|error| describe(&error))?;
+        let endpoint = endpoint.map_err(|error| FindLeaderError::Address { error })?;
         let credentials = &self.fence.credentials;
         let connected = credentials.connect(&endpoint, Kind::Master).await;
-        connected.map_err(|error| describe(&error))
+        connected.map_err(|error| FindLeaderError::Connect { error })
     }
 
-    async fn hear(&mut self, _: &str, answer: &GetLeaderResponse) -> Result<(), String> {
+    async fn hear(&mut self, _: &str, answer: &GetLeaderResponse) -> Result<(), FindLeaderError> {
         self.fence.home.admit(answer)?;
         // All agents hear of a new leader in the same instant, and none of them should go there
         // then. The one that they lost is asked at once: it is either dead or theirs.
@@ -382,15 +401,17 @@ impl Seeker for Search<'_> {
         Ok(())
     }
 
-    fn unanswered(&self, _: &str, why: NoAnswer) -> String {
+    fn unanswered(&self, _: &str, why: NoAnswer) -> FindLeaderError {
         match why {
-            NoAnswer::Refused(status) => status_text(&status),
-            NoAnswer::Late => "it did not report the leader in time".to_owned(),
+            NoAnswer::Refused(status) => FindLeaderError::Rejected {
+                status: status.into(),
+            },
+            NoAnswer::Late => FindLeaderError::Timeout,
         }
     }
 
-    fn nobody(&self, _: &str) -> String {
-        "no leader is elected".to_owned()
+    fn nobody(&self, _: &str) -> FindLeaderError {
+        FindLeaderError::NoLeader
     }
 }
 

@@ -196,7 +196,7 @@ async fn run(
     inputs: &mpsc::Sender<Input>,
 ) -> Result<(), Broken> {
     let leader = Leader::find(at, fence).await;
-    let leader = leader.map_err(Broken::Unreachable)?;
+    let leader = leader.map_err(|error| Broken::Unreachable(error.to_string()))?;
     at.clone_from(&leader.url);
     let mut client =
         AgentClient::new(leader.channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);

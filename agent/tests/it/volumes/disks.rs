@@ -21,7 +21,7 @@ fn disk(kind: &str, root: &Path, size: u32) -> Value {
     json!({"name": "disk", "type": "SCALAR", "scalar": {"value": size}, "disk": {"source": source}})
 }
 
-fn declared(disks: &[Value]) -> Result<Declared, String> {
+fn declared(disks: &[Value]) -> Result<Declared, allotment_agent::ResourcesFlagError> {
     allotment_agent::resources(&json!(disks).to_string())
 }
 
@@ -187,7 +187,7 @@ async fn an_agent_does_not_start_with_a_disk_that_it_cannot_use() {
         (vec![mount("a")], "contains files"),
     ] {
         let error = match declared(&disks) {
-            Err(error) => error,
+            Err(error) => error.to_string(),
             Ok(resources) => {
                 let config = Config {
                     resources,

@@ -1,0 +1,74 @@
+//! Errors in the resources that an operator declares.
+
+use std::io;
+use std::path::PathBuf;
+
+use allotment_proto::convert::ResourceError;
+use allotment_proto::json::BodyError;
+use allotment_types::resources::ParseError;
+use allotment_types::text::TextError;
+
+const JSON_EXAMPLE: &str = r#"[{"name":"cpus","type":"SCALAR","scalar":{"value":4}}]"#;
+
+/// Why the value of `--resources` is rejected.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ResourcesFlagError {
+    #[error("{path} cannot be read: {error}")]
+    ReadFile { path: String, error: io::Error },
+    #[error("{path}: {error}")]
+    FileEncoding { path: String, error: TextError },
+    #[error("{path}: {error}")]
+    InFile { path: String, error: Box<Self> },
+    #[error(transparent)]
+    Text(#[from] ParseError),
+    #[error(transparent)]
+    Resource(#[from] ResourceError),
+    #[error("it is not a valid JSON list of resources: {error}; write for example {JSON_EXAMPLE}")]
+    JsonSyntax { error: serde_json::Error },
+    #[error("it is not a valid JSON list of resources: {error}; write for example {JSON_EXAMPLE}")]
+    JsonResource { error: BodyError },
+    /// The released [`allotment_types::Resources::check`] reports its reason as text.
+    #[error("{reason}")]
+    Implausible { reason: String },
+    #[error("a PATH or MOUNT disk has the size 0; give its size in MiB")]
+    EmptyDisk,
+    #[error(
+        "the MOUNT disk {root} is listed twice; it cannot be split, so list it once or make it a \
+         PATH disk"
+    )]
+    DuplicateMountDisk { root: String },
+}
+
+/// A PATH or MOUNT disk cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("the {kind} disk {root} {error}")]
+pub struct UnusableDiskError {
+    /// `PATH` or `MOUNT`.
+    pub kind: &'static str,
+    /// The root directory as it was declared.
+    pub root: String,
+    /// What is wrong with that directory.
+    pub error: DiskRootError,
+}
+
+/// What is wrong with the root directory of a PATH or MOUNT disk.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DiskRootError {
+    #[error("needs an absolute `root` without `..`")]
+    NotAbsolute,
+    #[error("cannot be opened: {error}; create or mount that directory")]
+    Open { error: io::Error },
+    #[error("is not a directory; give the directory where the disk is mounted")]
+    NotDirectory,
+    #[error("overlaps the work directory {work_dir}; choose a directory outside it")]
+    OverlapsWorkDir { work_dir: PathBuf },
+    #[error("overlaps the {kind} disk {root}; give each disk its own directory")]
+    OverlapsDisk { kind: &'static str, root: String },
+    #[error(
+        "contains files that belong to no volume of this agent, and creating a volume would \
+         delete them; move them away, or make it a PATH disk"
+    )]
+    ForeignFiles,
+}
