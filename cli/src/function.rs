@@ -11,7 +11,7 @@ mod view;
 
 use std::process::ExitCode;
 
-use allotment_functions::definition::{FunctionView, check_name};
+use allotment_functions::definition::{FunctionDefinitionError, FunctionView, check_name};
 use hyper::Method;
 
 use self::api::Api;
@@ -86,7 +86,7 @@ struct Named {
 }
 
 /// Parses a function's name.
-pub(crate) fn name(text: &str) -> Result<String, String> {
+pub(crate) fn name(text: &str) -> Result<String, FunctionDefinitionError> {
     check_name(text).map(|()| text.to_owned())
 }
 

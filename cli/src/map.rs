@@ -143,11 +143,12 @@ async fn drive(
         let _interrupted = sender.send(ran.and_then(|()| printer.verdict()));
     });
     done.await?.map_err(|error| match error.downcast_ref() {
-        Some(LinkError::Rejected(StatusCode::NOT_FOUND, why)) => {
-            Failure::NotFound(why.clone()).into()
-        }
-        Some(LinkError::Rejected(_, why)) => usage(why),
-        Some(LinkError::Unavailable(..)) => Failure::Unreachable(error.to_string()).into(),
+        Some(LinkError::Rejected {
+            status: StatusCode::NOT_FOUND,
+            message: why,
+        }) => Failure::NotFound(why.clone()).into(),
+        Some(LinkError::Rejected { message: why, .. }) => usage(why),
+        Some(LinkError::Unavailable { .. }) => Failure::Unreachable(error.to_string()).into(),
         None => error,
     })
 }

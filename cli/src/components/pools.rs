@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use allotment_framework_sdk::runtime::Launch;
-use allotment_pools::core::Settings;
+use allotment_pools::core::{AgentFlagsError, Settings};
 use allotment_pools::{Config, DESCRIPTOR};
 use allotment_providers::contract::Verb;
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
@@ -61,14 +61,14 @@ fn config(launch: Launch, providers: Option<PathBuf>) -> Config {
 }
 
 /// Parses an agent's command line, so that a mistake is not first found on a machine.
-fn check_agent_flags(arguments: &[String]) -> Result<(), String> {
+fn check_agent_flags(arguments: &[String]) -> Result<(), AgentFlagsError> {
     let words = std::iter::once("allot").chain(arguments.iter().map(String::as_str));
     let parsed = crate::cli::command().try_get_matches_from(words);
     parsed.map(drop).map_err(|error| {
         let text = error.to_string();
         let cause = text.lines().next().unwrap_or_default();
-        let cause = cause.trim_start_matches("error: ");
-        format!("the agents would reject their flags: {cause}; see `allot agent --help`")
+        let cause = cause.trim_start_matches("error: ").to_owned();
+        AgentFlagsError { cause }
     })
 }
 

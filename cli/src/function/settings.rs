@@ -95,7 +95,7 @@ impl Settings {
             self.runtime.as_deref(),
             self.handler.as_deref(),
         )
-        .map_err(unusable)?;
+        .map_err(|error| unusable(error.to_string()))?;
         if files.contains_key("requirements.txt")
             && !files.keys().any(|name| name.contains(".dist-info/"))
         {

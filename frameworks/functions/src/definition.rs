@@ -1,11 +1,14 @@
 //! What users define, and what they see of it: the bodies of `/v1/functions`.
 
+mod error;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use allotment_framework_sdk::Role;
 use serde::{Deserialize, Serialize};
 
+pub use self::error::FunctionDefinitionError;
 use crate::trigger::Trigger;
 
 /// The largest payload of a synchronous call, and the largest result. Lambda's limit.
@@ -176,20 +179,30 @@ pub fn arn(name: &str) -> String {
 ///
 /// # Errors
 /// It is not a name that Lambda accepts.
-pub fn check_name(name: &str) -> Result<(), String> {
+pub fn check_name(name: &str) -> Result<(), FunctionDefinitionError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     if (1..=64).contains(&name.len()) && name.chars().all(is_allowed) {
         return Ok(());
     }
-    Err(format!(
-        "invalid name {name:?}: use 1 to 64 letters, digits, hyphens and underscores"
-    ))
+    Err(FunctionDefinitionError::InvalidName {
+        name: name.to_owned(),
+    })
 }
 
-fn check_range(what: &str, value: u32, min: u32, max: u32) -> Result<(), String> {
+fn check_range(
+    setting: &'static str,
+    value: u32,
+    min: u32,
+    max: u32,
+) -> Result<(), FunctionDefinitionError> {
     match (min..=max).contains(&value) {
         true => Ok(()),
-        false => Err(format!("invalid {what} {value}: use {min} to {max}")),
+        false => Err(FunctionDefinitionError::OutOfRange {
+            setting,
+            value,
+            min,
+            max,
+        }),
     }
 }
 
@@ -210,9 +223,9 @@ impl Definition {
     ///
     /// # Errors
     /// The first invalid value, and the valid ones.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), FunctionDefinitionError> {
         if let Some(role) = &self.role {
-            Role::parse(role).map_err(|error| error.to_string())?;
+            Role::parse(role)?;
         }
         self.check_code()?;
         check_range("memory size in MiB", self.memory_mib, 32, 4 << 20)?;
@@ -221,75 +234,61 @@ impl Definition {
         check_range("retry delay in seconds", self.retry_delay_secs, 0, 3600)?;
         check_range("event age in seconds", self.event_age_max_secs, 60, 21_600)?;
         if let Some(cpus) = self.cpus.filter(|cpus| !(0.01..=1024.0).contains(cpus)) {
-            return Err(format!("invalid number of cores {cpus}: use 0.01 to 1024"));
+            return Err(FunctionDefinitionError::InvalidCpus { cpus });
         }
         self.check_environment()?;
         if self.triggers.len() > TRIGGERS_MAX {
-            let n = self.triggers.len();
-            return Err(format!(
-                "{n} triggers are too many: use at most {TRIGGERS_MAX}"
-            ));
+            let n_triggers = self.triggers.len();
+            return Err(FunctionDefinitionError::TooManyTriggers { n_triggers });
         }
         for (at, trigger) in self.triggers.iter().enumerate() {
             trigger.validate(&self.environment)?;
             if self.triggers[..at].contains(trigger) {
-                return Err(format!(
-                    "the trigger `{trigger}` is given twice; remove one"
-                ));
+                return Err(FunctionDefinitionError::DuplicateTrigger {
+                    trigger: Box::new(trigger.clone()),
+                });
             }
         }
         Ok(())
     }
 
-    fn check_code(&self) -> Result<(), String> {
+    fn check_code(&self) -> Result<(), FunctionDefinitionError> {
         let is_bootstrap = self.runtime.starts_with("provided") || self.runtime == "go1.x";
         match &self.code {
-            Code::Zip(hash) if hash.len() != 64 || hex::decode(hash).is_err() => Err(format!(
-                "invalid code hash {hash:?}: upload a zip archive, or name an image"
-            )),
-            Code::Zip(_) if self.runtime.is_empty() => {
-                Err("a zip archive needs a runtime, such as python3.11 or provided.al2023".into())
+            Code::Zip(hash) if hash.len() != 64 || hex::decode(hash).is_err() => {
+                Err(FunctionDefinitionError::InvalidCodeHash { hash: hash.clone() })
             }
+            Code::Zip(_) if self.runtime.is_empty() => Err(FunctionDefinitionError::MissingRuntime),
             Code::Zip(_) if self.handler.is_empty() && !is_bootstrap => {
-                Err("a zip archive needs a handler, such as app.handler".into())
+                Err(FunctionDefinitionError::MissingHandler)
             }
             Code::Zip(_) if self.handler.contains('\0') => {
-                Err("the handler contains a NUL character; remove it".into())
+                Err(FunctionDefinitionError::NulInHandler)
             }
             Code::Image { name, .. } if name.is_empty() || name.contains(char::is_whitespace) => {
-                Err(format!(
-                    "invalid image name {name:?}: use REGISTRY/NAME:TAG"
-                ))
+                Err(FunctionDefinitionError::InvalidImageName { name: name.clone() })
             }
             Code::Image { .. } if !self.runtime.is_empty() || !self.handler.is_empty() => {
-                Err("an image takes no runtime or handler; give the handler as its command".into())
+                Err(FunctionDefinitionError::ImageWithRuntimeOrHandler)
             }
             Code::Zip(_) | Code::Image { .. } => Ok(()),
         }
     }
 
-    fn check_environment(&self) -> Result<(), String> {
+    fn check_environment(&self) -> Result<(), FunctionDefinitionError> {
         let mut len = 0;
         for (name, value) in &self.environment {
             let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_';
             if name.is_empty() || !name.chars().all(is_allowed) || value.contains('\0') {
-                return Err(format!(
-                    "invalid environment variable {name:?}: use letters, digits and underscores \
-                     in names, and no NUL in values"
-                ));
+                return Err(FunctionDefinitionError::InvalidVariable { name: name.clone() });
             }
             if RESERVED.contains(&name.as_str()) {
-                return Err(format!(
-                    "the environment variable {name} is reserved; remove it"
-                ));
+                return Err(FunctionDefinitionError::ReservedVariable { name: name.clone() });
             }
             len += name.len() + value.len();
         }
         if len > ENVIRONMENT_LEN_MAX {
-            return Err(format!(
-                "the environment has {len} bytes, and the limit is {ENVIRONMENT_LEN_MAX}; put \
-                 large values into a file of the function"
-            ));
+            return Err(FunctionDefinitionError::EnvironmentTooLarge { len });
         }
         Ok(())
     }

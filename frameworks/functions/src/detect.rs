@@ -13,6 +13,32 @@ const NODE: [&str; 3] = ["js", "mjs", "cjs"];
 /// The files of an archive, with the text of the sources at its top; see [`crate::archive::check`].
 pub type Files = BTreeMap<String, String>;
 
+/// Why code does not show its handler or runtime.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each message describes its variant")]
+pub enum HandlerDetectionError {
+    #[error(
+        "all its files are in subdirectories; pack the contents of the directory, or pass \
+         --handler DIRECTORY/FILE.FUNCTION"
+    )]
+    OnlySubdirectories,
+    #[error("it is saved as UTF-16; save it as UTF-8")]
+    Utf16Source,
+    #[error(
+        "it has no `def handler(event, context)`, exported `handler` or `bootstrap`; pass \
+         --handler FILE.FUNCTION"
+    )]
+    NoHandler,
+    #[error("it has several handlers ({}); choose one with --handler", names.join(", "))]
+    SeveralHandlers { names: Vec<String> },
+    #[error(
+        "it has no file for the handler {handler:?}; correct --handler FILE.FUNCTION, or pass \
+         --runtime"
+    )]
+    MissingHandlerFile { handler: String },
+}
+
 /// The runtime for a source file.
 pub(crate) fn runtime_of(file: &str) -> Option<&'static str> {
     match Path::new(file).extension()?.to_str()? {
@@ -58,7 +84,7 @@ fn runtime(files: &Files, handler: &str) -> Option<&'static str> {
 }
 
 /// The only handler in the files. It is empty for a `bootstrap`.
-fn handler(files: &Files) -> Result<String, String> {
+fn handler(files: &Files) -> Result<String, HandlerDetectionError> {
     if files.contains_key("bootstrap") {
         return Ok(String::new());
     }
@@ -79,10 +105,12 @@ fn handler(files: &Files) -> Result<String, String> {
     let is_nested = !files.is_empty() && files.keys().all(|name| name.contains('/'));
     match &names[..] {
         [only] => Ok(only.clone()),
-        [] if is_nested => Err("all its files are in subdirectories; pack the contents of the directory, or pass --handler DIRECTORY/FILE.FUNCTION".into()),
-        [] if files.values().any(|text| text.contains("d\0e\0")) => Err("it is saved as UTF-16; save it as UTF-8".into()),
-        [] => Err("it has no `def handler(event, context)`, exported `handler` or `bootstrap`; pass --handler FILE.FUNCTION".into()),
-        _ => Err(format!("it has several handlers ({}); choose one with --handler", names.join(", "))),
+        [] if is_nested => Err(HandlerDetectionError::OnlySubdirectories),
+        [] if files.values().any(|text| text.contains("d\0e\0")) => {
+            Err(HandlerDetectionError::Utf16Source)
+        }
+        [] => Err(HandlerDetectionError::NoHandler),
+        _ => Err(HandlerDetectionError::SeveralHandlers { names }),
     }
 }
 
@@ -96,7 +124,7 @@ pub fn complete(
     definition: &mut Definition,
     given_runtime: Option<&str>,
     given_handler: Option<&str>,
-) -> Result<(), String> {
+) -> Result<(), HandlerDetectionError> {
     let earlier = definition.runtime.as_str();
     // Other languages have handlers that cannot be found here.
     if !definition.handler.is_empty()
@@ -116,7 +144,9 @@ pub fn complete(
     }
     if given_runtime.is_none() {
         let found = runtime(files, &definition.handler).ok_or_else(|| {
-            format!("it has no file for the handler {:?}; correct --handler FILE.FUNCTION, or pass --runtime", definition.handler)
+            HandlerDetectionError::MissingHandlerFile {
+                handler: definition.handler.clone(),
+            }
         })?;
         if !earlier.starts_with(found) {
             found.clone_into(&mut definition.runtime);
@@ -174,10 +204,20 @@ mod tests {
     #[test]
     fn nothing_is_guessed() {
         let two = files(&[("a.py", "def handler("), ("b.py", "def handler(")]);
-        assert!(handler(&two).unwrap_err().contains("a.handler, b.handler"));
+        assert!(
+            handler(&two)
+                .unwrap_err()
+                .to_string()
+                .contains("a.handler, b.handler")
+        );
         assert_eq!(runtime(&two, "c.handler"), None);
         let nested = files(&[("src/a.py", "")]);
-        assert!(handler(&nested).unwrap_err().contains("subdirectories"));
+        assert!(
+            handler(&nested)
+                .unwrap_err()
+                .to_string()
+                .contains("subdirectories")
+        );
         assert_eq!(runtime(&nested, "src.a.handler"), Some("python3"));
     }
 }

@@ -16,6 +16,23 @@ use crate::trigger::{Format, Http};
 /// credentials for the cluster.
 const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-downloads";
 
+/// Why a function's result is not a valid HTTP response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GatewayResponseError {
+    #[error("it is not JSON")]
+    NotJson,
+    #[error("it has no statusCode")]
+    MissingStatus,
+    #[error("its statusCode is invalid")]
+    InvalidStatus,
+    #[error("its body is not Base64")]
+    InvalidBase64,
+    #[error("its header {name:.100?} is invalid")]
+    InvalidHeader { name: String },
+    #[error("it has more than 1000 headers")]
+    TooManyHeaders,
+}
+
 /// A route that matches a request.
 #[derive(Debug)]
 pub(crate) struct Match {
@@ -206,11 +223,15 @@ fn plain(value: &Value) -> String {
 }
 
 /// The response for a function's result.
-pub(crate) fn response(format: Format, result: &[u8]) -> Result<Response<Vec<u8>>, String> {
-    let result: Value = serde_json::from_slice(result).map_err(|_| "it is not JSON")?;
+pub(crate) fn response(
+    format: Format,
+    result: &[u8],
+) -> Result<Response<Vec<u8>>, GatewayResponseError> {
+    let result: Value =
+        serde_json::from_slice(result).map_err(|_| GatewayResponseError::NotJson)?;
     let mut response = match (result.get("statusCode"), format) {
         (Some(status), _) => explicit(status, &result)?,
-        (None, Format::V1) => return Err("it has no statusCode".to_owned()),
+        (None, Format::V1) => return Err(GatewayResponseError::MissingStatus),
         (None, Format::V2) if result.is_null() => Response::new(b"null".to_vec()),
         (None, Format::V2) => Response::new(plain(&result).into_bytes()),
     };
@@ -232,19 +253,19 @@ pub(crate) fn response(format: Format, result: &[u8]) -> Result<Response<Vec<u8>
     Ok(response)
 }
 
-fn explicit(status: &Value, result: &Value) -> Result<Response<Vec<u8>>, String> {
+fn explicit(status: &Value, result: &Value) -> Result<Response<Vec<u8>>, GatewayResponseError> {
     let body = plain(&result["body"]);
     let mut response = Response::new(match result["isBase64Encoded"] == true {
         true => BASE64_STANDARD
             .decode(body)
-            .map_err(|_| "its body is not Base64")?,
+            .map_err(|_| GatewayResponseError::InvalidBase64)?,
         false => body.into_bytes(),
     });
     let code = plain(status)
         .parse::<StatusCode>()
         .ok()
         .filter(|it| !it.is_informational());
-    *response.status_mut() = code.ok_or("its statusCode is invalid")?;
+    *response.status_mut() = code.ok_or(GatewayResponseError::InvalidStatus)?;
     let fields = |name: &str| result[name].as_object().into_iter().flatten();
     let single = fields("headers").map(|(name, value)| (name.as_str(), value));
     let lists = fields("multiValueHeaders").map(|(name, values)| (name.as_str(), values));
@@ -260,10 +281,12 @@ fn explicit(status: &Value, result: &Value) -> Result<Response<Vec<u8>>, String>
         let parsed = HeaderName::try_from(name)
             .ok()
             .zip(HeaderValue::try_from(plain(value)).ok());
-        let (name, value) = parsed.ok_or_else(|| format!("its header {name:.100?} is invalid"))?;
+        let (name, value) = parsed.ok_or_else(|| GatewayResponseError::InvalidHeader {
+            name: name.to_owned(),
+        })?;
         let headers = response.headers_mut();
         if headers.len() >= 1000 {
-            return Err("it has more than 1000 headers".to_owned());
+            return Err(GatewayResponseError::TooManyHeaders);
         }
         if !headers.get_all(&name).iter().any(|known| *known == value) {
             headers.append(name, value);

@@ -210,11 +210,21 @@ impl Frames {
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     /// Another attempt may work.
-    #[error("cannot reach the functions framework at {0}: {1}")]
-    Unavailable(String, String),
+    #[error("cannot reach the functions framework at {url}: {cause}")]
+    Unavailable {
+        /// The framework's address.
+        url: String,
+        /// The reason, from the network or the framework.
+        cause: String,
+    },
     /// The framework has rejected the request.
-    #[error("{1}")]
-    Rejected(StatusCode, String),
+    #[error("{message}")]
+    Rejected {
+        /// The response's status.
+        status: StatusCode,
+        /// The response's message.
+        message: String,
+    },
 }
 
 /// The client's end.
@@ -231,7 +241,10 @@ impl Link {
         url: &str,
         path: &str,
     ) -> Result<Self, LinkError> {
-        let unavailable = |cause: String| LinkError::Unavailable(url.to_owned(), cause);
+        let unavailable = |cause: String| LinkError::Unavailable {
+            url: url.to_owned(),
+            cause,
+        };
         let pool = Pool::new(credentials.dial(Kind::Program).within(SILENCE_MAX));
         let mut target = format!("{url}{path}");
         for _ in 0..2 {
@@ -260,7 +273,10 @@ impl Link {
                 .as_str()
                 .unwrap_or_else(|| head.status.as_str());
             return Err(match head.status.is_client_error() {
-                true => LinkError::Rejected(head.status, message.to_owned()),
+                true => LinkError::Rejected {
+                    status: head.status,
+                    message: message.to_owned(),
+                },
                 false => unavailable(message.to_owned()),
             });
         }

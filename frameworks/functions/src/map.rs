@@ -248,7 +248,7 @@ impl Map<'_> {
                 Ok(link) => return Ok(link),
                 Err(error) => error,
             };
-            if matches!(error.downcast_ref(), Some(LinkError::Rejected(..)))
+            if matches!(error.downcast_ref(), Some(LinkError::Rejected { .. }))
                 || Instant::now() > give_up
             {
                 return Err(error);

@@ -27,6 +27,23 @@ pub enum Runtime {
 #[derive(Debug, Clone, Default)]
 pub struct Runtimes(pub BTreeMap<String, Runtime>);
 
+/// A runtime's definition has none of the forms that [`parse`] accepts.
+#[derive(Debug, thiserror::Error)]
+#[error("use NAME=image:IMAGE, NAME=command:COMMAND, or an alias such as python3.9=python3.11")]
+pub struct RuntimeSyntaxError;
+
+/// A runtime is neither built in nor configured.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the runtime {name:?} is not available: use {}python3.N, nodejsN.x, provided.al2023 or an \
+     image, or ask an operator for `allot functions --runtime NAME=image:IMAGE`",
+    configured.iter().flat_map(|it| [it.as_str(), ", "]).collect::<String>()
+)]
+pub struct UnknownRuntimeError {
+    name: String,
+    configured: Vec<String>,
+}
+
 fn built_in(name: &str) -> Option<Runtime> {
     let is_number = |text: &str| text.parse::<u8>().is_ok();
     let is_node = |rest: &str| rest.is_empty() || rest.strip_suffix(".x").is_some_and(is_number);
@@ -53,7 +70,7 @@ pub fn is_built_in(name: &str) -> bool {
 ///
 /// # Errors
 /// It has none of these forms.
-pub fn parse(text: &str) -> Result<(String, Runtime), String> {
+pub fn parse(text: &str) -> Result<(String, Runtime), RuntimeSyntaxError> {
     let parsed = text.split_once('=').and_then(|(name, value)| {
         let runtime = match value.split_once(':') {
             Some(("image", image)) if !image.is_empty() => Runtime::Image(image.to_owned()),
@@ -64,10 +81,7 @@ pub fn parse(text: &str) -> Result<(String, Runtime), String> {
         };
         (!name.is_empty()).then(|| (name.to_owned(), runtime))
     });
-    parsed.ok_or_else(|| {
-        "use NAME=image:IMAGE, NAME=command:COMMAND, or an alias such as python3.9=python3.11"
-            .into()
-    })
+    parsed.ok_or(RuntimeSyntaxError)
 }
 
 impl Runtimes {
@@ -75,18 +89,14 @@ impl Runtimes {
     ///
     /// # Errors
     /// It is neither built in nor configured.
-    pub fn get(&self, name: &str) -> Result<Runtime, String> {
+    pub fn get(&self, name: &str) -> Result<Runtime, UnknownRuntimeError> {
         self.0
             .get(name)
             .cloned()
             .or_else(|| built_in(name))
-            .ok_or_else(|| {
-                let configured: String = self.0.keys().map(|name| format!("{name}, ")).collect();
-                format!(
-                    "the runtime {name:?} is not available: use {configured}python3.N, nodejsN.x, \
-                 provided.al2023 or an image, or ask an operator for `allot functions --runtime \
-                 NAME=image:IMAGE`"
-                )
+            .ok_or_else(|| UnknownRuntimeError {
+                name: name.to_owned(),
+                configured: self.0.keys().cloned().collect(),
             })
     }
 }

@@ -25,6 +25,38 @@ const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'~');
 
+/// Why a bucket cannot be found, created or listed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each message describes its variant")]
+pub enum S3BucketError {
+    #[error("no S3 server is known: set AWS_ENDPOINT_URL_S3")]
+    NoEndpoint,
+    /// The SDK cannot create an HTTPS client. It reports the reason as text.
+    #[error("{message}")]
+    ClientSetup { message: String },
+    #[error("cannot reach {url}: {}; check AWS_ENDPOINT_URL_S3", error.root_cause())]
+    Unreachable { url: String, error: anyhow::Error },
+    #[error("cannot {verb} the bucket {url}: HTTP {status}; {}", fix_for(*status))]
+    Rejected {
+        verb: &'static str,
+        url: String,
+        status: StatusCode,
+    },
+    #[error("{url} did not return an S3 listing; check AWS_ENDPOINT_URL_S3")]
+    InvalidListing { url: String },
+    #[error("{url} has more than {ENTRIES_MAX} objects below {prefix:?}; use a longer prefix")]
+    TooManyObjects { url: String, prefix: String },
+}
+
+const fn fix_for(status: StatusCode) -> &'static str {
+    match status {
+        StatusCode::NOT_FOUND => "create the bucket first",
+        StatusCode::FORBIDDEN => "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        _ => "check AWS_ENDPOINT_URL_S3 and the server's log",
+    }
+}
+
 /// One bucket on one server.
 #[derive(Debug)]
 pub struct Bucket {
@@ -59,10 +91,12 @@ impl Bucket {
     ///
     /// # Errors
     /// They name no server.
-    pub fn new(bucket: &str, environment: &BTreeMap<String, String>) -> Result<Self, String> {
+    pub fn new(
+        bucket: &str,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<Self, S3BucketError> {
         let get = |name: &str| environment.get(name).cloned();
-        let endpoint =
-            s3_endpoint(environment).ok_or("no S3 server is known: set AWS_ENDPOINT_URL_S3")?;
+        let endpoint = s3_endpoint(environment).ok_or(S3BucketError::NoEndpoint)?;
         let key = get("AWS_ACCESS_KEY_ID").zip(get("AWS_SECRET_ACCESS_KEY"));
         let session_token = get("AWS_SESSION_TOKEN");
         let region = get("AWS_REGION").or_else(|| get("AWS_DEFAULT_REGION"));
@@ -74,7 +108,7 @@ impl Bucket {
                 secret,
                 session_token,
             }),
-            pool: web_client()?,
+            pool: web_client().map_err(|message| S3BucketError::ClientSetup { message })?,
         })
     }
 
@@ -82,7 +116,7 @@ impl Bucket {
     ///
     /// # Errors
     /// The server is unreachable, or rejects the credentials.
-    pub async fn exists(&self) -> Result<bool, String> {
+    pub async fn exists(&self) -> Result<bool, S3BucketError> {
         match self.send(Method::HEAD, "").await?.0 {
             StatusCode::OK => Ok(true),
             StatusCode::NOT_FOUND => Ok(false),
@@ -94,7 +128,7 @@ impl Bucket {
     ///
     /// # Errors
     /// As [`Self::exists`].
-    pub async fn create(&self) -> Result<(), String> {
+    pub async fn create(&self) -> Result<(), S3BucketError> {
         if self.exists().await? {
             return Ok(());
         }
@@ -105,7 +139,7 @@ impl Bucket {
     }
 
     /// All objects whose keys start with `prefix`.
-    pub(crate) async fn list(&self, prefix: &str) -> Result<Entries, String> {
+    pub(crate) async fn list(&self, prefix: &str) -> Result<Entries, S3BucketError> {
         let (mut entries, mut rest) = (Entries::new(), String::new());
         // Servers may return short pages, and a faulty one may never end.
         for _ in 0..ENTRIES_MAX / 100 {
@@ -122,14 +156,14 @@ impl Bucket {
                 None => return Ok(entries),
             }
         }
-        Err(format!(
-            "{} has more than {ENTRIES_MAX} objects below {prefix:?}; use a longer prefix",
-            self.url
-        ))
+        Err(S3BucketError::TooManyObjects {
+            url: self.url.clone(),
+            prefix: prefix.to_owned(),
+        })
     }
 
     /// The object with this key, in the form that a listing gives it.
-    pub(crate) async fn find(&self, key: &str) -> Result<Option<(String, Entry)>, String> {
+    pub(crate) async fn find(&self, key: &str) -> Result<Option<(String, Entry)>, S3BucketError> {
         let page = self.page(key, "&max-keys=1").await?;
         Ok(page
             .contents
@@ -138,35 +172,34 @@ impl Bucket {
             .map(Object::into_entry))
     }
 
-    async fn page(&self, prefix: &str, rest: &str) -> Result<Page, String> {
+    async fn page(&self, prefix: &str, rest: &str) -> Result<Page, S3BucketError> {
         let query = format!(
             "?list-type=2&prefix={}{rest}",
             utf8_percent_encode(prefix, UNRESERVED)
         );
         match self.send(Method::GET, &query).await? {
-            (StatusCode::OK, body) => quick_xml::de::from_reader(&body[..]).map_err(|_| {
-                format!(
-                    "{} did not return an S3 listing; check AWS_ENDPOINT_URL_S3",
-                    self.url
-                )
-            }),
+            (StatusCode::OK, body) => {
+                quick_xml::de::from_reader(&body[..]).map_err(|_| S3BucketError::InvalidListing {
+                    url: self.url.clone(),
+                })
+            }
             (status, _) => Err(self.rejection("list", status)),
         }
     }
 
-    fn rejection(&self, verb: &str, status: StatusCode) -> String {
-        let fix = match status {
-            StatusCode::NOT_FOUND => "create the bucket first",
-            StatusCode::FORBIDDEN => "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-            _ => "check AWS_ENDPOINT_URL_S3 and the server's log",
-        };
-        format!(
-            "cannot {verb} the bucket {}: HTTP {status}; {fix}",
-            self.url
-        )
+    fn rejection(&self, verb: &'static str, status: StatusCode) -> S3BucketError {
+        S3BucketError::Rejected {
+            verb,
+            url: self.url.clone(),
+            status,
+        }
     }
 
-    async fn send(&self, method: Method, query: &str) -> Result<(StatusCode, Bytes), String> {
+    async fn send(
+        &self,
+        method: Method,
+        query: &str,
+    ) -> Result<(StatusCode, Bytes), S3BucketError> {
         let exchange = async {
             let request = Request::builder()
                 .method(method)
@@ -188,12 +221,9 @@ impl Bucket {
         let result = tokio::time::timeout(TIMEOUT, exchange).await;
         result
             .unwrap_or_else(|late| Err(late.into()))
-            .map_err(|error| {
-                let cause = error.root_cause();
-                format!(
-                    "cannot reach {}: {cause}; check AWS_ENDPOINT_URL_S3",
-                    self.url
-                )
+            .map_err(|error| S3BucketError::Unreachable {
+                url: self.url.clone(),
+                error,
             })
     }
 }

@@ -15,23 +15,46 @@ pub enum Schedule {
     Cron(Box<Cron>),
 }
 
+/// An invalid schedule expression.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "invalid schedule {expression:?} ({cause}): use `rate(5 minutes)`, or \
+     `cron(MINUTE HOUR DAY MONTH WEEKDAY YEAR)` such as `cron(0 12 * * ? *)`"
+)]
+pub struct ScheduleParseError {
+    expression: String,
+    cause: ScheduleSyntaxError,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ScheduleSyntaxError {
+    #[error("neither a rate nor a cron expression")]
+    UnknownKind,
+    #[error("not a positive number and a unit")]
+    InvalidRate,
+    #[error("{n_fields} fields instead of 6")]
+    FieldCount { n_fields: usize },
+    #[error("exactly one of DAY and WEEKDAY must be `?`")]
+    DayAndWeekday,
+    #[error(transparent)]
+    Cron(croner::errors::CronError),
+}
+
 impl Schedule {
     /// Reads an expression. Unlike EventBridge, it also takes a rate in seconds.
     ///
     /// # Errors
     /// What is wrong, with examples.
-    pub fn parse(expression: &str) -> Result<Self, String> {
+    pub fn parse(expression: &str) -> Result<Self, ScheduleParseError> {
         let inside = |kind: &str| expression.trim().strip_prefix(kind)?.strip_suffix(')');
         let parsed = match (inside("rate("), inside("cron(")) {
-            (Some(text), _) => rate(text).ok_or_else(|| "not a positive number and a unit".into()),
+            (Some(text), _) => rate(text).ok_or(ScheduleSyntaxError::InvalidRate),
             (_, Some(text)) => cron(text),
-            (None, None) => Err("neither a rate nor a cron expression".to_owned()),
+            (None, None) => Err(ScheduleSyntaxError::UnknownKind),
         };
-        parsed.map_err(|cause| {
-            format!(
-                "invalid schedule {expression:?} ({cause}): use `rate(5 minutes)`, or \
-                 `cron(MINUTE HOUR DAY MONTH WEEKDAY YEAR)` such as `cron(0 12 * * ? *)`"
-            )
+        parsed.map_err(|cause| ScheduleParseError {
+            expression: expression.to_owned(),
+            cause,
         })
     }
 
@@ -67,13 +90,15 @@ fn rate(text: &str) -> Option<Schedule> {
     )))
 }
 
-fn cron(text: &str) -> Result<Schedule, String> {
+fn cron(text: &str) -> Result<Schedule, ScheduleSyntaxError> {
     let fields: Vec<&str> = text.split_whitespace().collect();
     let [_, _, day, _, weekday, _] = fields[..] else {
-        return Err(format!("{} fields instead of 6", fields.len()));
+        return Err(ScheduleSyntaxError::FieldCount {
+            n_fields: fields.len(),
+        });
     };
     if (day == "?") == (weekday == "?") {
-        return Err("exactly one of DAY and WEEKDAY must be `?`".to_owned());
+        return Err(ScheduleSyntaxError::DayAndWeekday);
     }
     // `0/15` is EventBridge's usual way to write a step.
     let parser = CronParser::builder()
@@ -85,7 +110,7 @@ fn cron(text: &str) -> Result<Schedule, String> {
     let parsed = parser.parse(&format!("0 {text}"));
     parsed
         .map(|cron| Schedule::Cron(Box::new(cron)))
-        .map_err(|error| error.to_string())
+        .map_err(ScheduleSyntaxError::Cron)
 }
 
 #[cfg(test)]
@@ -119,7 +144,12 @@ mod tests {
             "cron(0 8 * * * *)",
             "rate(0 days)",
         ] {
-            assert!(Schedule::parse(wrong).unwrap_err().contains(wrong));
+            assert!(
+                Schedule::parse(wrong)
+                    .unwrap_err()
+                    .to_string()
+                    .contains(wrong)
+            );
         }
     }
 }

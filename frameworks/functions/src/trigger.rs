@@ -5,10 +5,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::definition::check_name;
+use crate::definition::{FunctionDefinitionError, check_name};
 use crate::schedule::Schedule;
 
-const METHODS: [&str; 8] = [
+pub(crate) const METHODS: [&str; 8] = [
     "ANY", "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS",
 ];
 
@@ -86,13 +86,12 @@ pub fn s3_endpoint(environment: &BTreeMap<String, String>) -> Option<&str> {
 }
 
 impl Http {
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), FunctionDefinitionError> {
         self.api.as_deref().map_or(Ok(()), check_name)?;
         if let Some(method) = self.method.as_deref().filter(|it| !METHODS.contains(it)) {
-            return Err(format!(
-                "invalid method {method:?}: use {}",
-                METHODS.join(", ")
-            ));
+            return Err(FunctionDefinitionError::InvalidMethod {
+                method: method.to_owned(),
+            });
         }
         let Some(path) = &self.path else {
             return Ok(());
@@ -107,14 +106,15 @@ impl Http {
         if path.starts_with('/') && is_greedy_last && path.split('/').all(is_valid) {
             return Ok(());
         }
-        Err(format!(
-            "invalid route {path:?}: use a path such as /items, /items/{{id}} or /{{proxy+}}"
-        ))
+        Err(FunctionDefinitionError::InvalidRoute { path: path.clone() })
     }
 }
 
 impl Trigger {
-    pub(crate) fn validate(&self, environment: &BTreeMap<String, String>) -> Result<(), String> {
+    pub(crate) fn validate(
+        &self,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<(), FunctionDefinitionError> {
         match self {
             Self::Http(route) => route.validate(),
             Self::Schedule { expression, input } => {
@@ -122,25 +122,26 @@ impl Trigger {
                 let input = input.as_deref().unwrap_or("{}");
                 serde_json::from_str::<serde::de::IgnoredAny>(input)
                     .map(drop)
-                    .map_err(|error| format!("the input of {expression} is not JSON: {error}"))
+                    .map_err(|error| FunctionDefinitionError::InvalidScheduleInput {
+                        expression: expression.clone(),
+                        error,
+                    })
             }
-            Self::Directory { path, .. } if !path.starts_with('/') => Err(format!(
-                "the directory {path:?} is relative; use an absolute path"
-            )),
+            Self::Directory { path, .. } if !path.starts_with('/') => {
+                Err(FunctionDefinitionError::RelativeDirectory { path: path.clone() })
+            }
             Self::Directory { .. } => Ok(()),
             Self::S3 { bucket, .. } => {
                 let is_allowed = |c| matches!(c, 'a'..='z' | '0'..='9' | '.' | '-');
                 if !(3..=63).contains(&bucket.len()) || !bucket.chars().all(is_allowed) {
-                    return Err(format!(
-                        "invalid bucket name {bucket:?}: use 3 to 63 lowercase letters, digits, \
-                         dots and hyphens"
-                    ));
+                    return Err(FunctionDefinitionError::InvalidBucketName {
+                        bucket: bucket.clone(),
+                    });
                 }
                 s3_endpoint(environment).map(drop).ok_or_else(|| {
-                    format!(
-                        "the trigger for bucket {bucket} needs a server: set AWS_ENDPOINT_URL_S3, \
-                         AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the function's environment"
-                    )
+                    FunctionDefinitionError::MissingS3Endpoint {
+                        bucket: bucket.clone(),
+                    }
                 })
             }
         }

@@ -240,7 +240,10 @@ impl Function {
             return;
         }
         self.mapped = shared.now;
-        let peer = Peer::Map(self.name().to_owned(), id);
+        let peer = Peer::Map {
+            function: self.name().to_owned(),
+            id,
+        };
         if error.is_some() {
             shared.effects.push(Effect::Send(
                 peer.clone(),
@@ -299,7 +302,10 @@ impl Function {
                     frame.outcomes.push(outcome);
                 }
             }
-            let peer = || Peer::Map(self.stored.name.clone(), *id);
+            let peer = || Peer::Map {
+                function: self.stored.name.clone(),
+                id: *id,
+            };
             shared
                 .effects
                 .extend(frames.into_iter().map(|frame| Effect::Send(peer(), frame)));

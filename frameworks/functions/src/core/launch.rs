@@ -16,7 +16,7 @@ use super::workers::{Phase, Worker};
 use super::{Settings, Shared};
 use crate::definition::{Code, REGION};
 use crate::link::Outcome;
-use crate::runtimes::Runtime;
+use crate::runtimes::{Runtime, UnknownRuntimeError};
 use crate::worker::{self, Client};
 
 /// The memory of the wrapper, beside the function's.
@@ -106,6 +106,17 @@ fn in_image(
     }
 }
 
+/// Why a function's workers have no command.
+#[derive(Debug, thiserror::Error)]
+enum WorkerCommandError {
+    #[error(transparent)]
+    UnknownRuntime(#[from] UnknownRuntimeError),
+    #[error("the runtime has no command")]
+    EmptyCommand,
+    #[error("the handler is not a JSON array of strings")]
+    InvalidMapHandler,
+}
+
 impl Function {
     pub(super) fn resources(&self) -> Resources {
         let definition = self.definition();
@@ -124,7 +135,7 @@ impl Function {
         if is_awaited { PRIORITY_INTERACTIVE } else { 0 }
     }
 
-    fn command(&self, settings: &Settings) -> Result<(Command, Client), String> {
+    fn command(&self, settings: &Settings) -> Result<(Command, Client), WorkerCommandError> {
         let definition = self.definition();
         if let Code::Image {
             name,
@@ -146,8 +157,9 @@ impl Function {
             Runtime::Executable => (exec(&format!("./{}", definition.handler), &[]), Client::Own),
             Runtime::Image(image) => (in_image(&image, &[], handler, None), Client::Own),
             Runtime::Command(words) => {
-                let (program, arguments) =
-                    words.split_first().ok_or("the runtime has no command")?;
+                let (program, arguments) = words
+                    .split_first()
+                    .ok_or(WorkerCommandError::EmptyCommand)?;
                 (exec(program, &[arguments, handler].concat()), Client::Own)
             }
             Runtime::MapCommand => {
@@ -155,7 +167,7 @@ impl Function {
                     serde_json::from_str(&definition.handler).unwrap_or_default();
                 let (program, arguments) = words
                     .split_first()
-                    .ok_or("the handler is not a JSON array of strings")?;
+                    .ok_or(WorkerCommandError::InvalidMapHandler)?;
                 (exec(program, arguments), Client::Command)
             }
         })
@@ -244,7 +256,10 @@ impl Function {
         let (command, client) = match self.command(&shared.settings) {
             Ok(found) => found,
             Err(error) => {
-                self.fail_waiting(&Outcome::error("Runtime.InvalidEntrypoint", &error), shared);
+                self.fail_waiting(
+                    &Outcome::error("Runtime.InvalidEntrypoint", &error.to_string()),
+                    shared,
+                );
                 return None;
             }
         };

@@ -38,7 +38,7 @@ pub(crate) use self::function::Stored;
 pub(crate) use self::launch::Signer;
 pub(crate) use self::sharing::Survey;
 use self::sharing::Surveying;
-pub(crate) use self::triggers::{ENTRIES_MAX, Entries, Entry, Scan, watch_key};
+pub(crate) use self::triggers::{ENTRIES_MAX, Entries, Entry, Scan, TriggerScanError, watch_key};
 pub(crate) use self::workers::function_of;
 use crate::link::{Frame, Item, Outcome};
 use crate::runtimes::Runtimes;
@@ -62,7 +62,10 @@ pub(crate) struct Settings {
 pub(crate) enum Peer {
     Worker(TaskId),
     /// With its function's name.
-    Map(String, u64),
+    Map {
+        function: String,
+        id: u64,
+    },
 }
 
 #[derive(Debug)]
@@ -92,9 +95,15 @@ pub(crate) enum Notice {
     /// So many bytes of results have left for the client of a map.
     Delivered(Peer, usize),
     Closed(Peer),
-    Scanned(Scan, Result<Entries, String>),
+    Scanned {
+        scan: Scan,
+        result: Result<Entries, TriggerScanError>,
+    },
     /// An S3 server says that this key of this bucket has changed.
-    Hint(String, String),
+    Hint {
+        bucket: String,
+        key: String,
+    },
     Surveyed(Survey),
     /// The new value of [`Settings::authorities`], during a CA rotation.
     Trusted(Option<String>),
@@ -350,7 +359,7 @@ impl Core {
                     }
                     (Some((function, shared)), Action::Connect(peer)) => match peer {
                         Peer::Worker(task) => function.on_connected(&task),
-                        Peer::Map(_, map) => function.open_map(map, shared.now),
+                        Peer::Map { id: map, .. } => function.open_map(map, shared.now),
                     },
                     (Some((function, shared)), Action::RetryFailed) => {
                         function.retry_failed(shared);
@@ -376,11 +385,11 @@ impl Core {
             Notice::Received(peer, _) | Notice::Delivered(peer, _) | Notice::Closed(peer) => {
                 match peer {
                     Peer::Worker(task) => function_of(task),
-                    Peer::Map(name, _) => name,
+                    Peer::Map { function, .. } => function,
                 }
             }
-            Notice::Scanned(scan, _) => &scan.function.name,
-            Notice::Hint(bucket, key) => return self.on_hint(bucket, key),
+            Notice::Scanned { scan, .. } => &scan.function.name,
+            Notice::Hint { bucket, key } => return self.on_hint(bucket, key),
             Notice::Surveyed(survey) => return self.on_surveyed(survey),
             Notice::Trusted(pem) => return self.shared.settings.authorities.clone_from(pem),
         };
@@ -389,15 +398,15 @@ impl Core {
         };
         match notice {
             Notice::Received(Peer::Worker(task), frame) => function.on_report(&task, frame, shared),
-            Notice::Received(Peer::Map(_, map), frame) => {
+            Notice::Received(Peer::Map { id: map, .. }, frame) => {
                 function.on_items(map, frame.items, shared)
             }
-            Notice::Delivered(Peer::Map(_, map), len) => function.on_delivered(map, len),
+            Notice::Delivered(Peer::Map { id: map, .. }, len) => function.on_delivered(map, len),
             Notice::Closed(Peer::Worker(task)) => function.on_disconnected(&task, shared),
-            Notice::Closed(Peer::Map(_, map)) => function.close_map(map, None, shared),
-            Notice::Scanned(scan, entries) => function.on_scanned(&scan, entries, shared),
+            Notice::Closed(Peer::Map { id: map, .. }) => function.close_map(map, None, shared),
+            Notice::Scanned { scan, result } => function.on_scanned(&scan, result, shared),
             Notice::Delivered(Peer::Worker(_), _)
-            | Notice::Hint(..)
+            | Notice::Hint { .. }
             | Notice::Surveyed(_)
             | Notice::Trusted(_) => {}
         }

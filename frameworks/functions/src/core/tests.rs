@@ -368,10 +368,10 @@ fn a_file_fires_once_it_is_stable_and_removal_leaves_no_records() {
             etag: String::new(),
         };
         let scan = site.scans.pop().unwrap();
-        site.step(Input::Notice(Notice::Scanned(
+        site.step(Input::Notice(Notice::Scanned {
             scan,
-            Ok([("a".to_owned(), entry)].into()),
-        )));
+            result: Ok([("a".to_owned(), entry)].into()),
+        }));
         site.wait(2);
         site.core.stats().waiting
     };

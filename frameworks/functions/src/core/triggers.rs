@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_framework_sdk::Timestamp;
+use allotment_framework_sdk::runtime::Failure;
 use anyhow::Context as _;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,7 @@ use super::{Core, Effect, Shared};
 use crate::archive::hash;
 use crate::definition::{ACCOUNT, REGION};
 use crate::link::Item;
+use crate::s3::S3BucketError;
 use crate::schedule::Schedule;
 use crate::trigger::{Trigger, s3_endpoint};
 
@@ -46,6 +48,23 @@ pub(crate) struct Entry {
 }
 
 pub(crate) type Entries = BTreeMap<String, Entry>;
+
+/// Why a trigger's directory or bucket was not listed, or its changes did not all become events.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TriggerScanError {
+    #[error(transparent)]
+    Bucket(#[from] S3BucketError),
+    #[error("cannot list {directory} as user {user} on the host of `allot functions`: {error}")]
+    Directory {
+        directory: String,
+        user: String,
+        error: std::io::Error,
+    },
+    #[error("it has more than {ENTRIES_MAX} entries; delete some")]
+    TooManyEntries,
+    #[error(transparent)]
+    Enqueue(#[from] Failure),
+}
 
 /// A request for a listing.
 #[derive(Debug, Clone)]
@@ -79,7 +98,7 @@ struct Watch {
     hints: BTreeSet<String>,
     is_scanning: bool,
     scan_at: Timestamp,
-    problem: Option<String>,
+    problem: Option<TriggerScanError>,
 }
 
 fn key_of(value: &impl Serialize) -> String {
@@ -243,14 +262,13 @@ impl Function {
         Ok(())
     }
 
-    fn fire(&mut self, payload: String, shared: &mut Shared) -> Result<(), String> {
+    fn fire(&mut self, payload: String, shared: &mut Shared) -> Result<(), Failure> {
         let item = Item {
             payload: payload.into(),
             request_id: shared.request_id(),
             ..Item::default()
         };
         self.enqueue(item, shared)
-            .map_err(|failure| failure.message)
     }
 
     /// Fires the timers and starts the listings that are due. Returns when the next one is.
@@ -306,7 +324,7 @@ impl Function {
     pub(super) fn on_scanned(
         &mut self,
         scan: &Scan,
-        listed: Result<Entries, String>,
+        listed: Result<Entries, TriggerScanError>,
         shared: &mut Shared,
     ) {
         let key =
@@ -339,7 +357,7 @@ impl Function {
         scan: &Scan,
         entries: Entries,
         shared: &mut Shared,
-    ) -> Result<(), String> {
+    ) -> Result<(), TriggerScanError> {
         let is_for_removals = matches!(watch.trigger, Trigger::S3 { removed: true, .. });
         let known: Vec<&String> = match &scan.only {
             Some(only) => only.iter().collect(),
@@ -375,9 +393,7 @@ impl Function {
                 continue;
             }
             if watch.seen.len() >= ENTRIES_MAX && !watch.seen.contains_key(&name) {
-                return Err(format!(
-                    "it has more than {ENTRIES_MAX} entries; delete some"
-                ));
+                return Err(TriggerScanError::TooManyEntries);
             }
             if !is_for_removals {
                 self.fire(

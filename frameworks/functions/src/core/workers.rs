@@ -69,9 +69,9 @@ pub(super) struct StartFailures {
 /// Why a worker has ended.
 enum Cause {
     /// The call that it ran is responsible.
-    Call(&'static str, String),
+    Call { kind: &'static str, message: String },
     /// Its task failed in this way, so a call that it ran is probably responsible.
-    Failed(&'static str, String),
+    Failed { kind: &'static str, message: String },
     /// It was preempted, killed or lost with its agent.
     Cluster(String),
 }
@@ -116,7 +116,10 @@ impl Function {
         if let Some(error) = frame.error {
             return self.lose(
                 task,
-                Cause::Failed("Runtime.InvalidEntrypoint", format!("{error:.1000}")),
+                Cause::Failed {
+                    kind: "Runtime.InvalidEntrypoint",
+                    message: format!("{error:.1000}"),
+                },
                 shared,
             );
         }
@@ -214,14 +217,14 @@ impl Function {
                     Phase::Disconnected { .. } => {
                         Some(Cause::Cluster("its connection broke".to_owned()))
                     }
-                    _ if !worker.batch.is_empty() => Some(Cause::Call(
-                        "Sandbox.Timedout",
-                        timeout_message(worker.timeout),
-                    )),
-                    Phase::Starting if !worker.is_retiring => Some(Cause::Failed(
-                        "Sandbox.Failure",
-                        "it did not become ready".to_owned(),
-                    )),
+                    _ if !worker.batch.is_empty() => Some(Cause::Call {
+                        kind: "Sandbox.Timedout",
+                        message: timeout_message(worker.timeout),
+                    }),
+                    Phase::Starting if !worker.is_retiring => Some(Cause::Failed {
+                        kind: "Sandbox.Failure",
+                        message: "it did not become ready".to_owned(),
+                    }),
                     Phase::Starting | Phase::Ready => None,
                 };
                 (task.clone(), cause)
@@ -263,10 +266,12 @@ impl Function {
             Phase::Ready | Phase::Disconnected { was_ready: true }
         );
         let (kind, message, is_own) = match cause {
-            Cause::Failed(kind, message) if !was_ready && !worker.is_retiring => {
+            Cause::Failed { kind, message } if !was_ready && !worker.is_retiring => {
                 return self.on_start_failed(worker, kind, &message, shared);
             }
-            Cause::Call(kind, message) | Cause::Failed(kind, message) => (kind, message, true),
+            Cause::Call { kind, message } | Cause::Failed { kind, message } => {
+                (kind, message, true)
+            }
             Cause::Cluster(why) => (
                 "Sandbox.Failure",
                 format!("the worker on {} was lost: {why}", worker.hostname),
@@ -322,20 +327,27 @@ impl Function {
                 let limit = self.definition().memory_mib;
                 let message =
                     format!("{KILLED_MESSAGE} (it needs more than its {limit} MiB of memory)");
-                Cause::Failed("Runtime.OutOfMemory", message)
+                Cause::Failed {
+                    kind: "Runtime.OutOfMemory",
+                    message,
+                }
             }
-            (TaskState::TaskFailed, Some(137)) => {
-                Cause::Failed("Runtime.ExitError", KILLED_MESSAGE.to_owned())
+            (TaskState::TaskFailed, Some(137)) => Cause::Failed {
+                kind: "Runtime.ExitError",
+                message: KILLED_MESSAGE.to_owned(),
+            },
+            (TaskState::TaskFailed, Some(code)) if code == i32::from(UNREACHABLE) => {
+                Cause::Failed {
+                    kind: "Sandbox.Failure",
+                    message: format!(
+                        "it cannot connect to {url}; check --ip and --advertise of `allot functions`"
+                    ),
+                }
             }
-            (TaskState::TaskFailed, Some(code)) if code == i32::from(UNREACHABLE) => Cause::Failed(
-                "Sandbox.Failure",
-                format!(
-                    "it cannot connect to {url}; check --ip and --advertise of `allot functions`"
-                ),
-            ),
-            (TaskState::TaskFailed | TaskState::TaskError, _) => {
-                Cause::Failed("Sandbox.Failure", said)
-            }
+            (TaskState::TaskFailed | TaskState::TaskError, _) => Cause::Failed {
+                kind: "Sandbox.Failure",
+                message: said,
+            },
             _ => Cause::Cluster(said),
         }
     }

@@ -163,7 +163,10 @@ async fn map(
     }
     let visit = Visit::from_request_parts(&mut head, &process).await?;
     let function = visit.find(&name, Right::Run).await?;
-    let peer = Peer::Map(name, uuid::Uuid::new_v4().as_u64_pair().1);
+    let peer = Peer::Map {
+        function: name,
+        id: uuid::Uuid::new_v4().as_u64_pair().1,
+    };
     Ok(links::open(visit.leader, function, peer, body).await?)
 }
 

@@ -90,7 +90,7 @@ pub(super) async fn open(
 async fn read(leader: &Leader, function: &Stored, peer: &Peer, mut frames: Frames) {
     let log = match peer {
         Peer::Worker(task) => Some((leader.state.logs.of(function.id), Arc::from(task.as_str()))),
-        Peer::Map(..) => None,
+        Peer::Map { .. } => None,
     };
     while let Some(mut frame) = frames.next().await {
         let text = std::mem::take(&mut frame.log);

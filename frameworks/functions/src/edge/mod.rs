@@ -218,8 +218,8 @@ impl Service for Functions {
             Effect::Scan(scan) => {
                 let user = self.config.launch.user.clone();
                 context.spawn(async move {
-                    let entries = scan::list(&scan, &user).await;
-                    Some(Notice::Scanned(scan, entries))
+                    let result = scan::list(&scan, &user).await;
+                    Some(Notice::Scanned { scan, result })
                 });
             }
         }

@@ -5,12 +5,12 @@ use std::os::unix::fs::MetadataExt as _;
 
 use allotment_framework_sdk::security::accounts;
 
-use crate::core::{ENTRIES_MAX, Entries, Entry, Scan};
+use crate::core::{ENTRIES_MAX, Entries, Entry, Scan, TriggerScanError};
 use crate::s3::Bucket;
 use crate::trigger::Trigger;
 
 /// `user` is the account of functions that have none of their own.
-pub(super) async fn list(scan: &Scan, user: &str) -> Result<Entries, String> {
+pub(super) async fn list(scan: &Scan, user: &str) -> Result<Entries, TriggerScanError> {
     match scan.trigger.clone() {
         Trigger::S3 {
             bucket,
@@ -38,13 +38,16 @@ pub(super) async fn list(scan: &Scan, user: &str) -> Result<Entries, String> {
                 .as_deref()
                 .unwrap_or(user)
                 .to_owned();
-            let context =
-                format!("cannot list {path} as user {account} on the host of `allot functions`");
+            let (user, directory) = (account.clone(), path.clone());
             let listed =
                 tokio::task::spawn_blocking(move || list_as(&account, &path, &suffix)).await;
             listed
                 .unwrap_or_else(|panic| Err(panic.into()))
-                .map_err(|error| format!("{context}: {error}"))
+                .map_err(|error| TriggerScanError::Directory {
+                    directory,
+                    user,
+                    error,
+                })
         }
         Trigger::Http(_) | Trigger::Schedule { .. } => Ok(Entries::new()),
     }

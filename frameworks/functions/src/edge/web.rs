@@ -32,7 +32,7 @@ async fn notify(leader: Leader, request: Request) -> Result<StatusCode, Failure>
         .map_err(|error| Failure::invalid(format!("the notification is not JSON: {error}")))?;
     let hints = s3::notified(&body)
         .into_iter()
-        .map(|(bucket, key)| Notice::Hint(bucket, key));
+        .map(|(bucket, key)| Notice::Hint { bucket, key });
     leader.handle.notify(hints.collect()).await;
     Ok(StatusCode::OK)
 }

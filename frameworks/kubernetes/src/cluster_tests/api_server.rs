@@ -90,9 +90,12 @@ impl Edge for ApiServer {
                 let delay = Duration::from_millis(context.random_below(20));
                 context.notify_after(delay, Notice::Written(slot, result));
             }
-            Effect::Resolve(agent, host) => {
+            Effect::Resolve { agent, host } => {
                 let address = format!("10.0.0.{}", &host[1..]).parse().unwrap();
-                context.notify(Notice::Resolved(agent, Ok(address)));
+                context.notify(Notice::Resolved {
+                    agent,
+                    address: Ok(address),
+                });
             }
             Effect::ListAgents => {
                 let agents = context.agents();

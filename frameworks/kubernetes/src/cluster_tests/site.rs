@@ -204,13 +204,19 @@ impl Site {
             }
             // A change during the call takes it out again.
             self.change(|api, _| api.unschedulable.push(name.clone()));
-            let filter = Request::Filter(name.clone(), nodes);
+            let filter = Request::Filter {
+                uid: name.clone(),
+                nodes,
+            };
             match self.cluster.request(kubernetes, filter) {
                 Ok(Response::Refused(message)) => self.refuse(&name, &message),
                 response => {
                     self.change(|api, _| api.unschedulable.retain(|it| *it != name));
                     if let Ok(Response::Nodes(nodes)) = response {
-                        let bind = Request::Bind(name.clone(), nodes[0].clone());
+                        let bind = Request::Bind {
+                            uid: name.clone(),
+                            node: nodes[0].clone(),
+                        };
                         let id = self.cluster.send(kubernetes, bind);
                         self.binding.insert(name, (id, nodes[0].clone()));
                     }

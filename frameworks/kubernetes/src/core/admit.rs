@@ -6,6 +6,7 @@ use std::time::Duration;
 use allotment_framework_sdk::types::ExponentialBackoff;
 use allotment_framework_sdk::{AgentId, Timestamp};
 
+use super::error::PodAdmissionError;
 use super::pod::{Run, Uid};
 use super::queue::Step;
 use super::{Core, Response, Work};
@@ -44,21 +45,22 @@ impl Core {
             }
             other => other.map(drop),
         };
-        if let Err(obstacle) = &result {
+        let obstacle = result.err().map(|error| error.to_string());
+        if let Some(obstacle) = &obstacle {
             self.dequeue(uid);
             self.warn_pod(uid, "Failed", obstacle);
         }
         let Some(state) = self.pods.get_mut(uid) else {
             return;
         };
-        let before = std::mem::replace(&mut state.obstacle, result.err());
+        let before = std::mem::replace(&mut state.obstacle, obstacle);
         if !is_bound && before.is_some() && state.obstacle.is_none() {
             self.wake(uid);
         }
     }
 
     /// Checks the pod's fields and finds its role. `false` until its namespace is known.
-    fn check(&mut self, uid: &Uid) -> Result<bool, String> {
+    fn check(&mut self, uid: &Uid) -> Result<bool, PodAdmissionError> {
         let Some(state) = self.pods.get_mut(uid) else {
             return Ok(false);
         };
@@ -71,7 +73,10 @@ impl Core {
         for finding in findings.errors.iter().chain(&findings.warnings) {
             self.warn_pod(uid, "Unsupported", finding);
         }
-        findings.errors.into_iter().next().map_or(Ok(true), Err)
+        let first = findings.errors.into_iter().next();
+        first.map_or(Ok(true), |finding| {
+            Err(PodAdmissionError::Unsupported { finding })
+        })
     }
 
     fn await_scheduler(&mut self, uid: &Uid) {
@@ -104,22 +109,23 @@ impl Core {
     }
 
     /// Queues a bound pod on its agent, and builds its tasks once its tokens are issued.
-    fn prepare(&mut self, uid: &Uid, from: Timestamp) -> Result<(), String> {
+    fn prepare(&mut self, uid: &Uid, from: Timestamp) -> Result<(), PodAdmissionError> {
         let Some(state) = self.pods.get(uid) else {
             return Ok(());
         };
         if self.now < from {
             let error = state.launch_error.clone();
             self.schedule(from, Work::Pod(uid.clone()));
-            return error.map_or(Ok(()), Err);
+            return error.map_or(Ok(()), |message| {
+                Err(PodAdmissionError::LaunchFailed { message })
+            });
         }
         let node = state.node.clone().unwrap_or_default();
-        let missing =
-            || format!("node {node} has no agent that takes tasks; see `allot node list`");
+
         let agent = self
             .agent_of(state)
             .filter(|it| self.nodes.facts(it).is_some())
-            .ok_or_else(missing)?;
+            .ok_or(PodAdmissionError::NoAgent { node })?;
         self.check_volume_agents(&state.pod, &agent)?;
         self.queue_on(uid, agent.clone());
         let has_tokens = self.request_tokens(uid)?;
@@ -146,7 +152,7 @@ impl Core {
         let mut has_share = false;
         if let Some(ticket) = self.ticket(uid) {
             has_share = ticket.offer.is_some();
-            if let Step::Binding(id, ..) = ticket.step {
+            if let Step::Binding { request: id, .. } = ticket.step {
                 ticket.step = Step::Bound;
                 self.respond(id, Response::Bound);
             }

@@ -9,6 +9,7 @@ use allotment_framework_sdk::scheduling::OpenOffer;
 use allotment_framework_sdk::{AgentId, Lot, Operation, Resources, Role, Timestamp};
 use serde_json::json;
 
+use super::io::StorageClassSettings;
 use super::objects::store;
 use super::{Core, Verb, Work, Write};
 use crate::spec::node::{AGENT, agent_label};
@@ -74,12 +75,12 @@ impl Core {
             && !self.has_volume(agent, id)
     }
 
-    pub(super) fn on_class(&mut self, name: String, class: Option<(String, String)>) {
-        let ours = class.filter(|(provisioner, _)| provisioner == PROVISIONER);
+    pub(super) fn on_class(&mut self, name: String, class: Option<StorageClassSettings>) {
+        let ours = class.filter(|it| it.provisioner == PROVISIONER);
         store(
             &mut self.claims.classes,
             name,
-            ours.map(|(_, policy)| policy),
+            ours.map(|it| it.reclaim_policy),
         );
         self.due
             .extend(self.objects.claims.keys().cloned().map(Work::Claim));

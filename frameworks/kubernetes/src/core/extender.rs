@@ -45,7 +45,7 @@ impl Core {
             return self.respond(id, Response::Retry(cause.to_owned()));
         }
         match request {
-            Request::Filter(uid, nodes) => {
+            Request::Filter { uid, nodes } => {
                 let until = self.now + CALL_WAIT;
                 if let Some(old) = self
                     .early_filters
@@ -55,7 +55,7 @@ impl Core {
                 }
                 self.mark(Work::Pod(uid));
             }
-            Request::Bind(uid, node) => self.on_bind(id, &uid, node),
+            Request::Bind { uid, node } => self.on_bind(id, &uid, node),
         }
     }
 
@@ -94,7 +94,10 @@ impl Core {
         self.enqueue(
             uid,
             eligible,
-            Step::Filtering(call.id, self.now + FILTER_WAIT),
+            Step::Filtering {
+                request: call.id,
+                until: self.now + FILTER_WAIT,
+            },
         );
     }
 
@@ -140,7 +143,11 @@ impl Core {
             );
         };
         let until = self.now + CALL_WAIT;
-        let step = Step::Binding(id, node, until);
+        let step = Step::Binding {
+            request: id,
+            node,
+            until,
+        };
         match self.ticket(uid) {
             Some(ticket) if matches!(ticket.step, Step::Passed(_)) => ticket.step = step,
             _ => self.enqueue(uid, BTreeSet::from([agent]), step),
@@ -162,7 +169,10 @@ impl Core {
     }
 
     pub(super) fn on_bound(&mut self, uid: &Uid, result: Result<(), Failed>) {
-        let Some(Step::Binding(id, node, _)) = self.ticket(uid).map(|it| it.step.clone()) else {
+        let Some(Step::Binding {
+            request: id, node, ..
+        }) = self.ticket(uid).map(|it| it.step.clone())
+        else {
             return;
         };
         match (result, self.pods.get_mut(uid)) {
@@ -194,7 +204,9 @@ impl Core {
 
     /// Refuses a pod for which there is no offer, unless one may be about to arrive.
     pub(super) fn refuse_or_wait(&mut self, uid: &Uid, is_hopeless: bool) {
-        let Some(Step::Filtering(id, until)) = self.ticket(uid).map(|it| it.step.clone()) else {
+        let Some(Step::Filtering { request: id, until }) =
+            self.ticket(uid).map(|it| it.step.clone())
+        else {
             return;
         };
         if !is_hopeless && self.now < until {
@@ -237,17 +249,21 @@ impl Core {
         };
         match step {
             Step::Woken(until) | Step::Passed(until) if until <= self.now => self.dequeue(uid),
-            Step::Binding(id, node, until) if until <= self.now && !has_offer => {
+            Step::Binding {
+                request: id,
+                node,
+                until,
+            } if until <= self.now && !has_offer => {
                 self.set_step(uid, Step::Woken(self.now + RETURN_WAIT));
                 self.respond(
                     id,
                     Response::Retry(format!("the room on node {node} was taken")),
                 );
             }
-            Step::Woken(until) | Step::Passed(until) | Step::Binding(.., until) => {
+            Step::Woken(until) | Step::Passed(until) | Step::Binding { until, .. } => {
                 self.schedule(until, Work::Pod(uid.clone()));
             }
-            Step::Filtering(..) | Step::Parked(_) | Step::Bound => {}
+            Step::Filtering { .. } | Step::Parked(_) | Step::Bound => {}
         }
     }
 

@@ -7,6 +7,7 @@ use allotment_framework_sdk::groups::{self, ReplaceFiles, VolumeFiles};
 use allotment_framework_sdk::{ExecutorId, Timestamp};
 use serde_json::{Value, json};
 
+use super::error::ServiceAccountTokenError;
 use super::outbox::Slot;
 use super::pod::{Run, Uid};
 use super::{Core, Failed, Verb, Work, Write};
@@ -22,7 +23,7 @@ pub(super) struct Files {
     pub(super) tokens: BTreeMap<TokenKind, String>,
     /// When each token is requested next.
     renew_at: BTreeMap<TokenKind, Timestamp>,
-    token_error: Option<String>,
+    token_error: Option<ServiceAccountTokenError>,
     /// By volume, a hash of the files that the agent has.
     present: BTreeMap<String, u64>,
     /// By volume, the hash and time of the message that is not answered yet.
@@ -50,7 +51,7 @@ impl Files {
 
 impl Core {
     /// Requests the tokens that are missing or old. Returns whether the pod has all of them.
-    pub(super) fn request_tokens(&mut self, uid: &Uid) -> Result<bool, String> {
+    pub(super) fn request_tokens(&mut self, uid: &Uid) -> Result<bool, ServiceAccountTokenError> {
         let Some(state) = self.pods.get(uid) else {
             return Ok(false);
         };
@@ -95,10 +96,13 @@ impl Core {
         else {
             return;
         };
-        let token = result.map_err(|failed| failed.message).and_then(|body| {
+        let body = result.map_err(|failed| ServiceAccountTokenError::RequestFailed {
+            message: failed.message,
+        });
+        let token = body.and_then(|body| {
             let response: Value = serde_json::from_str(&body).unwrap_or_default();
             let token = response["status"]["token"].as_str().map(str::to_owned);
-            token.ok_or_else(|| "the response has no token".to_owned())
+            token.ok_or(ServiceAccountTokenError::MissingToken)
         });
         // Like the kubelet: after 80 % of its life, and at least daily.
         let life = Duration::from_secs((kind.1.unsigned_abs() / 5 * 4).min(86_400));
@@ -106,10 +110,7 @@ impl Core {
             kind.clone(),
             self.now + if token.is_ok() { life } else { RETRY },
         );
-        files.token_error = token
-            .as_ref()
-            .err()
-            .map(|error| format!("cannot get a service account token: {error}"));
+        files.token_error = token.as_ref().err().cloned();
         files.tokens.extend(token.ok().map(|token| (kind, token)));
         self.mark(Work::Pod(uid.clone()));
         self.mark(Work::Files(uid.clone()));
@@ -121,7 +122,7 @@ impl Core {
             return;
         };
         if let Err(error) = self.request_tokens(uid) {
-            self.warn_pod(uid, "FailedMount", &error);
+            self.warn_pod(uid, "FailedMount", &error.to_string());
         }
         let (Some(state), Ok(executor)) = (self.pods.get_mut(uid), ExecutorId::parse(uid)) else {
             return;

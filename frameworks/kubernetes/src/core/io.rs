@@ -13,7 +13,9 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
+use super::error::AgentAddressError;
 use super::outbox::Slot;
+use super::pod::Uid;
 use crate::spec::{Data, Key};
 
 #[derive(Debug, Clone)]
@@ -31,9 +33,9 @@ pub(crate) struct Settings {
 #[derive(Debug)]
 pub(crate) enum Request {
     /// Which of these nodes have room for the pod with this uid?
-    Filter(String, Vec<String>),
+    Filter { uid: Uid, nodes: Vec<String> },
     /// Bind it to this node.
-    Bind(String, String),
+    Bind { uid: Uid, node: String },
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -67,6 +69,13 @@ impl Watched {
     pub(super) const COUNT: usize = Self::Policies as usize + 1;
 }
 
+/// The fields of a StorageClass that provisioning depends on.
+#[derive(Debug)]
+pub(crate) struct StorageClassSettings {
+    pub(crate) provisioner: String,
+    pub(crate) reclaim_policy: String,
+}
+
 /// An object's new content, or `None` after its deletion.
 #[derive(Debug)]
 pub(crate) enum Change {
@@ -80,7 +89,7 @@ pub(crate) enum Change {
     Claim(Option<Box<PersistentVolumeClaim>>),
     Volume(Option<Box<PersistentVolume>>),
     /// The provisioner and reclaim policy of a StorageClass.
-    Class(Option<(String, String)>),
+    Class(Option<StorageClassSettings>),
     Budget(Option<Box<PodDisruptionBudget>>),
     Policy(Option<Box<ObjectMeta>>),
 }
@@ -94,7 +103,10 @@ pub(crate) enum Notice {
     Progress(TaskId, Box<Progress>),
     /// The response's body.
     Written(Slot, Result<String, Failed>),
-    Resolved(AgentId, Result<IpAddr, String>),
+    Resolved {
+        agent: AgentId,
+        address: Result<IpAddr, AgentAddressError>,
+    },
     /// All agents in the cluster, or `None` if no master answered.
     Agents(Option<BTreeSet<String>>),
 }
@@ -141,6 +153,9 @@ pub(crate) enum Effect {
     Respond(RequestId, Response),
     Write(Slot, Write),
     /// Look up the address of this agent's host.
-    Resolve(AgentId, String),
+    Resolve {
+        agent: AgentId,
+        host: String,
+    },
     ListAgents,
 }

@@ -13,6 +13,7 @@
 mod admit;
 mod budgets;
 mod claims;
+mod error;
 mod extender;
 mod files;
 mod io;
@@ -39,8 +40,11 @@ use allotment_framework_sdk::runtime::{
 use allotment_framework_sdk::scheduling::{OfferScheduler, SchedulingOptions, Workload as _};
 use allotment_framework_sdk::{AgentId, Call, FrameworkId, Role, Timestamp};
 
+pub(crate) use self::error::AgentAddressError;
+use self::error::NamespaceRoleError;
 pub(crate) use self::io::{
-    Change, Effect, Failed, Notice, Request, Response, Settings, Verb, Watched, Write,
+    Change, Effect, Failed, Notice, Request, Response, Settings, StorageClassSettings, Verb,
+    Watched, Write,
 };
 use self::outbox::Outbox;
 use self::pod::{PodState, Uid};
@@ -77,7 +81,7 @@ pub(crate) struct Core {
     has_listed: bool,
     objects: Objects,
     /// The role of each namespace, or why it has none.
-    roles: BTreeMap<String, Result<Role, String>>,
+    roles: BTreeMap<String, Result<Role, NamespaceRoleError>>,
     pods: BTreeMap<Uid, PodState>,
     uids: BTreeMap<Key, Uid>,
     updates: life::Updates,
@@ -178,7 +182,7 @@ impl Core {
             Notice::Watching(kind, is_current) => self.on_watching(kind, is_current),
             Notice::Progress(task, progress) => self.updates.progress = Some((task, progress)),
             Notice::Written(slot, result) => self.on_written(slot, result),
-            Notice::Resolved(agent, address) => self.on_resolved(agent, address),
+            Notice::Resolved { agent, address } => self.on_resolved(agent, address),
             Notice::Agents(agents) => self.on_agents(agents),
         }
     }

@@ -10,6 +10,7 @@ use allotment_framework_sdk::{AgentId, Offer, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 
+use super::error::AgentAddressError;
 use super::outbox::Slot;
 use super::{Core, Effect, Verb, Work, Write};
 use crate::spec::annotation;
@@ -132,15 +133,20 @@ impl Core {
                 self.nodes
                     .addresses
                     .insert(agent.agent.clone(), (host.to_owned(), None));
-                self.out
-                    .then
-                    .push(Effect::Resolve(agent.agent.clone(), host.to_owned()));
+                self.out.then.push(Effect::Resolve {
+                    agent: agent.agent.clone(),
+                    host: host.to_owned(),
+                });
                 None
             }),
         }
     }
 
-    pub(super) fn on_resolved(&mut self, agent: AgentId, address: Result<IpAddr, String>) {
+    pub(super) fn on_resolved(
+        &mut self,
+        agent: AgentId,
+        address: Result<IpAddr, AgentAddressError>,
+    ) {
         match (address, self.nodes.addresses.get_mut(&agent)) {
             (Ok(address), Some((_, known))) => {
                 *known = Some(address);

@@ -6,6 +6,7 @@ use allotment_framework_sdk::Role;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use super::error::NamespaceRoleError;
 use super::pod::{PodState, Run, Uid};
 use super::{Change, Core, Verb, Watched, Work, Write};
 use crate::spec::{Key, Source, access, annotation, in_namespace, spec_of, support, text, volumes};
@@ -148,10 +149,10 @@ impl Core {
     fn on_namespace(&mut self, name: String, meta: Option<&ObjectMeta>) {
         let role = meta.map(|meta| {
             Role::parse(annotation(meta, access::ROLE).unwrap_or(&name)).map_err(|error| {
-                format!(
-                    "the annotation {} of the namespace {name} is invalid: {error}",
-                    access::ROLE
-                )
+                NamespaceRoleError {
+                    namespace: name.clone(),
+                    error,
+                }
             })
         });
         if let Some(Ok(role)) = &role
@@ -194,7 +195,7 @@ impl Core {
     }
 
     /// The role of a namespace, or `None` if there is no such namespace.
-    pub(crate) fn role_of(&self, namespace: &str) -> Option<&Result<Role, String>> {
+    pub(crate) fn role_of(&self, namespace: &str) -> Option<&Result<Role, NamespaceRoleError>> {
         self.roles.get(namespace)
     }
 }

@@ -213,7 +213,7 @@ impl Core {
             .clone()
             .any(|(_, step)| matches!(step, Step::Parked(_)));
         let is_hopeless = is_parked || self.scheduler.wait_reason(key).is_some();
-        let steps = steps.filter(|(_, step)| has_offers || matches!(step, Step::Filtering(..)));
+        let steps = steps.filter(|(_, step)| has_offers || matches!(step, Step::Filtering { .. }));
         let mut steps: Vec<(Uid, Step)> = steps
             .map(|(uid, step)| (uid.clone(), step.clone()))
             .collect();
@@ -224,11 +224,11 @@ impl Core {
         let mut n_woken = count(|step| matches!(step, Step::Woken(_)));
         for (uid, step) in &steps {
             match step {
-                Step::Filtering(id, _) if room > 0 => {
+                Step::Filtering { request: id, .. } if room > 0 => {
                     room -= 1;
                     self.pass(uid, *id, nodes.clone());
                 }
-                Step::Filtering(..) => self.refuse_or_wait(uid, is_hopeless),
+                Step::Filtering { .. } => self.refuse_or_wait(uid, is_hopeless),
                 _ => {}
             }
         }
@@ -243,13 +243,13 @@ impl Core {
     /// Looks for room for a pod whose node is chosen. Returns whether it is such a pod.
     fn serve_placed(&mut self, uid: &Uid, key: &str, step: &Step) -> bool {
         let node = match step {
-            Step::Binding(_, node, _) => Some(node.as_str()),
+            Step::Binding { node, .. } => Some(node.as_str()),
             Step::Bound => self.pods.get(uid).and_then(|it| it.node.as_deref()),
             _ => return false,
         };
         if let Some(agent) = node.and_then(|node| self.nodes.agent(node)).cloned()
             && self.set_aside(uid, key, &agent).is_some()
-            && let Step::Binding(_, node, _) = step
+            && let Step::Binding { node, .. } = step
         {
             self.write_binding(uid, node);
         }

@@ -24,7 +24,10 @@ pub(super) struct Ticket {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
     /// The scheduler waits for our answer to its filter call.
-    Filtering(RequestId, Timestamp),
+    Filtering {
+        request: RequestId,
+        until: Timestamp,
+    },
     /// It was refused with the reason of this hash, and the scheduler waits for a change.
     Parked(u64),
     /// The scheduler was asked to try again.
@@ -32,7 +35,11 @@ pub(super) enum Step {
     /// It passed the filter.
     Passed(Timestamp),
     /// The scheduler has chosen this node, and waits for our answer.
-    Binding(RequestId, String, Timestamp),
+    Binding {
+        request: RequestId,
+        node: String,
+        until: Timestamp,
+    },
     Bound,
 }
 
@@ -136,7 +143,8 @@ impl Core {
                 self.queue.entries.remove(&ticket.key);
             }
         }
-        if let Step::Filtering(id, _) | Step::Binding(id, ..) = ticket.step {
+        if let Step::Filtering { request: id, .. } | Step::Binding { request: id, .. } = ticket.step
+        {
             self.respond(id, Response::Retry("the pod has changed".to_owned()));
         }
         self.mark(Work::Offers);

@@ -125,7 +125,10 @@ impl World {
     fn filter(&mut self, id: u64, pod: &str) {
         self.step(Input::Request(
             id,
-            Request::Filter(pod.to_owned(), vec!["one".to_owned()]),
+            Request::Filter {
+                uid: pod.to_owned(),
+                nodes: vec!["one".to_owned()],
+            },
         ));
     }
 
@@ -226,7 +229,10 @@ fn one_offer_lets_one_of_two_pods_through_and_the_next_wakes_the_other() {
     world.filter(2, "b");
     world.step(Input::Request(
         3,
-        Request::Bind("a".to_owned(), "one".to_owned()),
+        Request::Bind {
+            uid: "a".to_owned(),
+            node: "one".to_owned(),
+        },
     ));
     assert_eq!(world.n_launches(), 0, "the Binding is not stored yet");
     world.complete(Slot::Bind("a".to_owned()), Ok(String::new()));

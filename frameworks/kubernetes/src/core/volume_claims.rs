@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use serde_json::json;
 
 use super::claims::{MOVED, SELECTED_NODE};
+use super::error::PodAdmissionError;
 use super::pod::Run;
 use super::{Core, Verb, Write};
 use crate::spec::node::AGENT;
@@ -27,16 +28,20 @@ impl Core {
     }
 
     /// A pod with a `nodeName` bypasses the scheduler, and would get an empty volume on that node.
-    pub(super) fn check_volume_agents(&self, pod: &Pod, agent: &AgentId) -> Result<(), String> {
+    pub(super) fn check_volume_agents(
+        &self,
+        pod: &Pod,
+        agent: &AgentId,
+    ) -> Result<(), PodAdmissionError> {
         for disk in disks(&self.objects, pod) {
             if let Some(other) = self
                 .volume_agent(&disk.id)
                 .filter(|it| *it != agent.as_str())
             {
-                return Err(format!(
-                    "the data of PersistentVolume {} is on another node, agent {other}; create the pod again without a nodeName, or run `allot volume move`",
-                    disk.id
-                ));
+                return Err(PodAdmissionError::VolumeOnOtherAgent {
+                    agent: other.to_owned(),
+                    volume: disk.id,
+                });
             }
         }
         Ok(())

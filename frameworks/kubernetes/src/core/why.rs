@@ -7,6 +7,7 @@ use allotment_framework_sdk::security::{Object, Right};
 use allotment_framework_sdk::{AgentId, FrameworkId, TaskId};
 
 use super::Core;
+use super::error::ContainerLookupError;
 use super::pod::{PodState, Run};
 use crate::spec::{Key, status, text};
 
@@ -105,14 +106,21 @@ impl Core {
         counted.collect()
     }
 
-    pub(crate) fn target(&self, pod: &Key, container: &str) -> Result<Target, String> {
+    pub(crate) fn target(
+        &self,
+        pod: &Key,
+        container: &str,
+    ) -> Result<Target, ContainerLookupError> {
         let state = self.uids.get(pod).and_then(|uid| self.pods.get(uid));
-        let state = state.ok_or_else(|| format!("pod {} is not known to its node yet", pod.1))?;
+        let state = state.ok_or_else(|| ContainerLookupError::UnknownPod { pod: pod.1.clone() })?;
         let found = state
             .containers
             .iter()
             .find(|it| it.status.name == container);
-        let found = found.ok_or_else(|| format!("pod {} has no container {container}", pod.1))?;
+        let found = found.ok_or_else(|| ContainerLookupError::UnknownContainer {
+            pod: pod.1.clone(),
+            container: container.to_owned(),
+        })?;
         let waiting = found
             .status
             .state
@@ -120,14 +128,15 @@ impl Core {
             .and_then(|it| it.waiting.as_ref());
         if !status::has_run(&found.status) {
             let reason = waiting.map_or("it never ran", |it| text(&it.reason));
-            return Err(format!(
-                "container {container:?} in pod {:?} is waiting to start: {reason}",
-                pod.1
-            ));
+            return Err(ContainerLookupError::NotStarted {
+                pod: pod.1.clone(),
+                container: container.to_owned(),
+                reason: reason.to_owned(),
+            });
         }
         let place = self.agent_of(state).zip(self.framework.clone());
         let (agent, framework) =
-            place.ok_or_else(|| format!("the node of pod {} is gone", pod.1))?;
+            place.ok_or_else(|| ContainerLookupError::NodeGone { pod: pod.1.clone() })?;
         Ok(Target {
             agent,
             framework,

@@ -39,7 +39,10 @@ async fn ask(site: &Site, request: Request) -> Response {
 }
 
 pub(super) async fn filter(State(site): State<Site>, Json(call): Json<Filter>) -> Json<Value> {
-    let request = Request::Filter(call.pod.metadata.uid, call.node_names.clone());
+    let request = Request::Filter {
+        uid: call.pod.metadata.uid,
+        nodes: call.node_names.clone(),
+    };
     Json(match ask(&site, request).await {
         Response::Nodes(nodes) => json!({ "NodeNames": nodes }),
         Response::Refused(reason) => {
@@ -56,7 +59,11 @@ pub(super) async fn filter(State(site): State<Site>, Json(call): Json<Filter>) -
 }
 
 pub(super) async fn bind(State(site): State<Site>, Json(call): Json<Bind>) -> Json<Value> {
-    Json(match ask(&site, Request::Bind(call.uid, call.node)).await {
+    let request = Request::Bind {
+        uid: call.uid,
+        node: call.node,
+    };
+    Json(match ask(&site, request).await {
         Response::Refused(error) | Response::Retry(error) => json!({ "Error": error }),
         Response::Bound | Response::Nodes(_) => json!({}),
     })

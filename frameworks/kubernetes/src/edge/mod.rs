@@ -32,7 +32,7 @@ use futures_util::future::BoxFuture;
 
 pub use self::login::Login;
 use crate::NAME;
-use crate::core::{Core, Effect, Notice, Settings};
+use crate::core::{AgentAddressError, Core, Effect, Notice, Settings};
 use crate::plane::{self, FrameworkFile};
 
 /// How long pods outlive the framework's process.
@@ -163,8 +163,11 @@ impl Service for Kubernetes {
                     Some(Notice::Written(slot, api::send(&client, write).await))
                 });
             }
-            Effect::Resolve(agent, host) => {
-                context.spawn(async move { Some(Notice::Resolved(agent, resolve(&host).await)) });
+            Effect::Resolve { agent, host } => {
+                context.spawn(async move {
+                    let address = resolve(&host).await;
+                    Some(Notice::Resolved { agent, address })
+                });
             }
             Effect::ListAgents => {
                 let cluster = cluster.clone();
@@ -195,18 +198,18 @@ impl Service for Kubernetes {
     }
 }
 
-async fn resolve(host: &str) -> Result<IpAddr, String> {
+async fn resolve(host: &str) -> Result<IpAddr, AgentAddressError> {
     let found = tokio::net::lookup_host((host, 0))
         .await
-        .map_err(|error| error.to_string());
+        .map_err(AgentAddressError::Lookup);
     let address = found.and_then(|mut all| {
         all.find(|it| it.is_ipv4())
-            .ok_or_else(|| "it has no IPv4 address".to_owned())
+            .ok_or(AgentAddressError::NoIpv4Address)
     });
     let address = address.inspect_err(|error| {
         tracing::warn!(
             host,
-            error,
+            error = error.to_string(),
             "cannot resolve an agent's host, so it has no node"
         )
     });

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
-use crate::core::{Change, Core, Notice, Watched};
+use crate::core::{Change, Core, Notice, StorageClassSettings, Watched};
 use crate::spec::{Data, Key, key_of};
 
 /// The API server is on this host, so retries are cheap.
@@ -52,7 +52,10 @@ pub(super) fn start(client: &Client, handle: &Handle<Core>, tasks: &mut JoinSet<
     all.add_metadata::<Namespace>(Watched::Namespaces, Change::Namespace);
     all.add_metadata::<NetworkPolicy>(Watched::Policies, Change::Policy);
     all.add::<StorageClass>(Watched::Classes, |it| {
-        Change::Class(it.map(|it| (it.provisioner, it.reclaim_policy.unwrap_or_default())))
+        Change::Class(it.map(|it| StorageClassSettings {
+            provisioner: it.provisioner,
+            reclaim_policy: it.reclaim_policy.unwrap_or_default(),
+        }))
     });
     all.add::<Secret>(Watched::Secrets, |it| {
         Change::Secret(it.map(|it| binary(it.data).collect()))

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::environment::{POD_IP, Variables, expand};
 use super::group::{Placed, hostname};
 use super::volumes::{Storage, storage};
-use super::{Stage, ZONE, list, probes, spec_of, text};
+use super::{PodConversionError, Stage, ZONE, list, probes, spec_of, text};
 
 /// The options of `docker run` that carry most of a container's settings.
 #[derive(Default)]
@@ -30,7 +30,7 @@ pub(super) fn command(
     placed: &Placed<'_>,
     (stage, container): (Stage, &Container),
     variables: &Variables,
-) -> Result<Command, String> {
+) -> Result<Command, PodConversionError> {
     let words = list(&container.command).iter().chain(list(&container.args));
     let mut words = words.map(|word| expand(word, variables));
     let mut parameters = Parameters::default();
@@ -178,7 +178,7 @@ fn add_mounts(
     container: &Container,
     variables: &Variables,
     info: &mut ContainerInfo,
-) -> Result<(), String> {
+) -> Result<(), PodConversionError> {
     let volumes = list(&spec_of(placed.pod).volumes);
     for mount in list(&container.volume_mounts) {
         let Some(volume) = volumes.iter().find(|volume| volume.name == mount.name) else {
@@ -189,10 +189,10 @@ fn add_mounts(
             template => expand(template, variables),
         };
         if sub_path.starts_with('/') || sub_path.split('/').any(|part| part == "..") {
-            return Err(format!(
-                "the subPath {sub_path:?} leaves the volume {}; use a relative path",
-                mount.name
-            ));
+            return Err(PodConversionError::SubPathOutsideVolume {
+                sub_path,
+                volume: mount.name.clone(),
+            });
         }
         let container_path = format!("/{}", mount.mount_path.trim_matches('/'));
         let claim = volume.persistent_volume_claim.as_ref();
@@ -230,7 +230,7 @@ fn lifecycle(
     stage: Stage,
     container: &Container,
     variables: &Variables,
-) -> Result<Lifecycle, String> {
+) -> Result<Lifecycle, PodConversionError> {
     let spec = spec_of(pod);
     let (stage, restart) = match (stage, text(&spec.restart_policy)) {
         (Stage::Sidecar, _) => (lifecycle::Stage::Sidecar, Restart::Always),

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Container, EnvVarSource, ResourceFieldSelector,
 
 use super::group::Placed;
 use super::resources::{MIB, limit, number, request, whole};
-use super::{Source, containers, in_namespace, list, spec_of, text};
+use super::{PodConversionError, Source, containers, in_namespace, list, spec_of, text};
 
 pub(super) type Variables = BTreeMap<String, String>;
 
@@ -15,7 +15,10 @@ pub(super) const POD_IP: &str = "${allot.kubernetes.podIP}";
 /// Variables that configure the agent instead of the container.
 const RESERVED: [&str; 2] = ["DVDI_VOLUME_", "CONTAINER_LOGGER_"];
 
-pub(super) fn variables(placed: &Placed<'_>, container: &Container) -> Result<Variables, String> {
+pub(super) fn variables(
+    placed: &Placed<'_>,
+    container: &Container,
+) -> Result<Variables, PodConversionError> {
     let mut all = service_links(placed);
     for from in list(&container.env_from) {
         let (source, name, optional) = match (&from.config_map_ref, &from.secret_ref) {
@@ -41,18 +44,18 @@ pub(super) fn variables(placed: &Placed<'_>, container: &Container) -> Result<Va
     }
     let is_reserved = |name: &&String| RESERVED.iter().any(|start| name.starts_with(start));
     match all.keys().find(is_reserved) {
-        Some(name) => Err(format!(
-            "the variable {name} is reserved for the agent; rename it"
-        )),
+        Some(name) => Err(PodConversionError::ReservedVariable { name: name.clone() }),
         None => Ok(all),
     }
 }
 
-fn utf8(key: &str, value: &[u8]) -> Result<String, String> {
+fn utf8(key: &str, value: &[u8]) -> Result<String, PodConversionError> {
     let text = std::str::from_utf8(value)
         .ok()
         .filter(|text| !text.contains('\0'));
-    let error = || format!("the key {key} holds binary data; mount it as a file instead");
+    let error = || PodConversionError::BinaryVariable {
+        key: key.to_owned(),
+    };
     text.map(str::to_owned).ok_or_else(error)
 }
 
@@ -60,7 +63,7 @@ fn referenced(
     placed: &Placed<'_>,
     container: &Container,
     from: &EnvVarSource,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, PodConversionError> {
     let (source, name, key, optional) = if let Some(selector) = &from.field_ref {
         return field(placed, &selector.field_path).map(Some);
     } else if let Some(selector) = &from.resource_field_ref {
@@ -70,7 +73,7 @@ fn referenced(
     } else if let Some(secret) = &from.secret_key_ref {
         (Source::Secret, &secret.name, &secret.key, secret.optional)
     } else {
-        return Err("env.valueFrom.fileKeyRef is not supported; use a ConfigMap".to_owned());
+        return Err(PodConversionError::UnsupportedFileKeyRef);
     };
     let data = placed
         .objects
@@ -78,12 +81,16 @@ fn referenced(
     match data.and_then(|data| data.get(key)) {
         Some(value) => utf8(key, value).map(Some),
         None if optional == Some(true) => Ok(None),
-        None => Err(format!("{source:?} \"{name}\" has no key {key}; add it")),
+        None => Err(PodConversionError::KeyNotFound {
+            kind: source,
+            name: name.clone(),
+            key: key.clone(),
+        }),
     }
 }
 
 /// The value of a `fieldRef`.
-pub(super) fn field(placed: &Placed<'_>, path: &str) -> Result<String, String> {
+pub(super) fn field(placed: &Placed<'_>, path: &str) -> Result<String, PodConversionError> {
     let (meta, spec) = (&placed.pod.metadata, spec_of(placed.pod));
     let subscript = path
         .strip_suffix("']")
@@ -98,7 +105,11 @@ pub(super) fn field(placed: &Placed<'_>, path: &str) -> Result<String, String> {
         "status.podIP" | "status.podIPs" => return Ok(POD_IP.into()),
         "metadata.labels" => &meta.labels,
         "metadata.annotations" => &meta.annotations,
-        _ => return Err(format!("the fieldPath {path} is not supported; remove it")),
+        _ => {
+            return Err(PodConversionError::UnsupportedFieldPath {
+                path: path.to_owned(),
+            });
+        }
     };
     let entries = map.iter().flatten();
     let lines: Vec<String> = match subscript {
@@ -118,7 +129,7 @@ pub(super) fn resource(
     placed: &Placed<'_>,
     own: &str,
     selector: &ResourceFieldSelector,
-) -> Result<String, String> {
+) -> Result<String, PodConversionError> {
     let name = selector
         .container_name
         .as_deref()
@@ -126,8 +137,8 @@ pub(super) fn resource(
         .unwrap_or(own);
     let (_, container) = containers(placed.pod)
         .find(|(_, container)| container.name == name)
-        .ok_or_else(|| {
-            format!("resourceFieldRef names the container {name}, which the pod lacks")
+        .ok_or_else(|| PodConversionError::UnknownContainer {
+            name: name.to_owned(),
         })?;
     let capacity = &placed.node.capacity;
     let value = match selector.resource.split_once('.') {

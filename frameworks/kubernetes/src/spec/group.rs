@@ -18,11 +18,12 @@ use k8s_openapi::api::core::v1::Pod;
 use super::node::NodeFacts;
 use super::volumes::TokenKind;
 use super::{
-    Objects, Stage, container, containers, environment, list, resources, spec_of, text, volumes,
+    Objects, PodConversionError, Stage, container, containers, environment, list, resources,
+    spec_of, text, volumes,
 };
 
 /// The most bytes of files in a pod's volumes. They travel with its launch.
-const FILES_LEN_MAX: usize = 3 << 20;
+pub(super) const FILES_LEN_MAX: usize = 3 << 20;
 
 /// A pod with its node and everything that it refers to.
 #[derive(Debug)]
@@ -82,7 +83,7 @@ pub(crate) fn grace(pod: &Pod) -> Duration {
 }
 
 /// Converts a pod. The error says what it waits for.
-pub(crate) fn build(placed: &Placed<'_>, policy: &TaskPolicy) -> Result<Group, String> {
+pub(crate) fn build(placed: &Placed<'_>, policy: &TaskPolicy) -> Result<Group, PodConversionError> {
     let (pod, spec) = (placed.pod, spec_of(placed.pod));
     let mut shared = Vec::new();
     for volume in list(&spec.volumes) {
@@ -94,16 +95,14 @@ pub(crate) fn build(placed: &Placed<'_>, policy: &TaskPolicy) -> Result<Group, S
     });
     let mut len: usize = files.flatten().map(|file| file.content.len()).sum();
     if len > FILES_LEN_MAX {
-        return Err(format!(
-            "the pod's ConfigMap and Secret volumes hold {len} bytes, and the limit is {FILES_LEN_MAX}; put the data into the image or a claim"
-        ));
+        return Err(PodConversionError::FilesTooLarge { len });
     }
     let mut tasks = Vec::new();
     let mut demand = policy.demand.clone();
     for (stage, given) in containers(pod) {
         let env = environment::variables(placed, given)?;
         let command = container::command(placed, (stage, given), &env)?;
-        let id = task_id(pod, &given.name).map_err(|error| error.to_string())?;
+        let id = task_id(pod, &given.name)?;
         let requests = match stage {
             Stage::Init => Resources::EMPTY,
             Stage::Sidecar | Stage::Main => resources::of_container(given),
@@ -145,7 +144,7 @@ pub(crate) fn build(placed: &Placed<'_>, policy: &TaskPolicy) -> Result<Group, S
         ..Default::default()
     };
     Ok(Group {
-        executor: ExecutorId::parse(text(&pod.metadata.uid)).map_err(|error| error.to_string())?,
+        executor: ExecutorId::parse(text(&pod.metadata.uid))?,
         container,
         tasks,
         len,

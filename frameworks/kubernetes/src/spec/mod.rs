@@ -8,6 +8,7 @@
 pub(crate) mod access;
 mod container;
 mod environment;
+mod error;
 pub(crate) mod group;
 pub(crate) mod node;
 mod probes;
@@ -27,6 +28,8 @@ use k8s_openapi::api::core::v1::{
     Container, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Service,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+pub(crate) use self::error::PodConversionError;
 
 /// The DNS domain of Services.
 pub(crate) const ZONE: &str = "cluster.local";
@@ -60,15 +63,17 @@ impl Objects {
         source: Source,
         (namespace, name): (&str, &str),
         optional: Option<bool>,
-    ) -> Result<Option<&Data>, String> {
+    ) -> Result<Option<&Data>, PodConversionError> {
         let all = match source {
             Source::ConfigMap => &self.config_maps,
             Source::Secret => &self.secrets,
         };
         match all.get(&(namespace.to_owned(), name.to_owned())) {
-            None if optional != Some(true) => Err(format!(
-                "{source:?} \"{name}\" not found; create it in the namespace {namespace}"
-            )),
+            None if optional != Some(true) => Err(PodConversionError::ObjectNotFound {
+                kind: source,
+                namespace: namespace.to_owned(),
+                name: name.to_owned(),
+            }),
             found => Ok(found),
         }
     }

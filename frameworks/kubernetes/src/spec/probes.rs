@@ -5,9 +5,9 @@ use allotment_framework_sdk::proto::allot::probe_action::{Action, Command, Grpc,
 use k8s_openapi::api::core::v1::{self, Container, LifecycleHandler};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use super::{list, text};
+use super::{PodConversionError, list, text};
 
-pub(super) fn probe(container: &Container, probe: &v1::Probe) -> Result<Probe, String> {
+pub(super) fn probe(container: &Container, probe: &v1::Probe) -> Result<Probe, PodConversionError> {
     let action = match &probe.grpc {
         Some(grpc) => ProbeAction {
             action: Some(Action::Grpc(Grpc {
@@ -40,7 +40,7 @@ pub(super) fn probe(container: &Container, probe: &v1::Probe) -> Result<Probe, S
 pub(super) fn action(
     container: &Container,
     handler: &LifecycleHandler,
-) -> Result<ProbeAction, String> {
+) -> Result<ProbeAction, PodConversionError> {
     let (action, host) = if let Some(exec) = &handler.exec {
         let argv = list(&exec.command).to_vec();
         (Action::Command(Command { argv }), "")
@@ -74,9 +74,9 @@ pub(super) fn action(
         "" => None,
         "localhost" | "127.0.0.1" => Some(true),
         _ => {
-            return Err(format!(
-                "host {host:?} is not supported; remove it, or use localhost"
-            ));
+            return Err(PodConversionError::UnsupportedProbeHost {
+                host: host.to_owned(),
+            });
         }
     };
     Ok(ProbeAction {
@@ -85,16 +85,14 @@ pub(super) fn action(
     })
 }
 
-fn port(container: &Container, port: &IntOrString) -> Result<u32, String> {
+fn port(container: &Container, port: &IntOrString) -> Result<u32, PodConversionError> {
     match port {
         IntOrString::Int(number) => Ok(number.unsigned_abs()),
         IntOrString::String(name) => list(&container.ports)
             .iter()
             .find(|port| text(&port.name) == name)
             .map(|port| port.container_port.unsigned_abs())
-            .ok_or_else(|| {
-                format!("port {name:?} is not among the container's ports; add it there")
-            }),
+            .ok_or_else(|| PodConversionError::UnknownPort { name: name.clone() }),
     }
 }
 

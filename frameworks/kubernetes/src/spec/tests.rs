@@ -9,7 +9,7 @@ fn pod(spec: &Value) -> Pod {
     serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap()
 }
 
-fn tasks(pod: &Pod, objects: &Objects) -> Result<Vec<Task>, String> {
+fn tasks(pod: &Pod, objects: &Objects) -> Result<Vec<Task>, super::PodConversionError> {
     let node = node::NodeFacts {
         name: "one".to_owned(),
         address: [10, 0, 0, 1].into(),
@@ -69,6 +69,7 @@ fn a_container_gets_its_command_and_referenced_variables() {
     assert!(
         tasks(&pod, &objects)
             .unwrap_err()
+            .to_string()
             .contains("Secret \"db\" not found")
     );
     objects
@@ -92,7 +93,9 @@ fn a_container_gets_its_command_and_referenced_variables() {
 fn a_pod_cannot_leave_its_volume_or_configure_the_agent() {
     let error = |container: Value| {
         let spec = json!({ "containers": [container], "volumes": [{ "name": "v", "hostPath": { "path": "/srv" } }] });
-        tasks(&pod(&spec), &Objects::default()).unwrap_err()
+        tasks(&pod(&spec), &Objects::default())
+            .unwrap_err()
+            .to_string()
     };
     let mount = json!({ "name": "v", "mountPath": "/v", "subPathExpr": "$(UP)/etc" });
     let escaping =

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{
 use super::environment::{field, resource};
 use super::group::Placed;
 use super::resources::{MIB, mebibytes, number, whole};
-use super::{Key, Objects, Source, annotation, list, spec_of, text};
+use super::{Key, Objects, PodConversionError, Source, annotation, list, spec_of, text};
 
 /// The name of the provisioner in StorageClasses.
 pub(crate) const PROVISIONER: &str = "allot/local";
@@ -82,7 +82,7 @@ impl Collector<'_> {
         (source, name): (Source, &str),
         items: &[KeyToPath],
         optional: Option<bool>,
-    ) -> Result<(), String> {
+    ) -> Result<(), PodConversionError> {
         let placed = self.placed;
         let Some(data) = placed
             .objects
@@ -98,17 +98,18 @@ impl Collector<'_> {
                 Some(value) => self.add(&item.path, value.clone(), item.mode),
                 None if optional == Some(true) => {}
                 None => {
-                    return Err(format!(
-                        "{source:?} \"{name}\" has no key {}; add it",
-                        item.key
-                    ));
+                    return Err(PodConversionError::KeyNotFound {
+                        kind: source,
+                        name: name.to_owned(),
+                        key: item.key.clone(),
+                    });
                 }
             }
         }
         Ok(())
     }
 
-    fn add_fields(&mut self, items: &[DownwardAPIVolumeFile]) -> Result<(), String> {
+    fn add_fields(&mut self, items: &[DownwardAPIVolumeFile]) -> Result<(), PodConversionError> {
         for item in items {
             let content = match (&item.field_ref, &item.resource_field_ref) {
                 (Some(selector), _) => field(self.placed, &selector.field_path)?,
@@ -122,7 +123,10 @@ impl Collector<'_> {
 }
 
 /// The files of a volume, or `None` if it is of another kind.
-pub(crate) fn files(placed: &Placed<'_>, volume: &Volume) -> Result<Option<VolumeFiles>, String> {
+pub(crate) fn files(
+    placed: &Placed<'_>,
+    volume: &Volume,
+) -> Result<Option<VolumeFiles>, PodConversionError> {
     let mut all = Collector {
         placed,
         default_mode: None,
@@ -161,7 +165,7 @@ pub(crate) fn files(placed: &Placed<'_>, volume: &Volume) -> Result<Option<Volum
                 all.add_fields(list(&downward.items))?;
             } else if let Some(projection) = &source.service_account_token {
                 let token = placed.tokens.get(&token_kind(projection));
-                let token = token.ok_or("the service account token is not issued yet")?;
+                let token = token.ok_or(PodConversionError::TokenNotIssued)?;
                 all.add(&projection.path, token.clone(), None);
             }
         }
@@ -224,11 +228,10 @@ pub(super) enum Storage {
     Host(String),
 }
 
-fn claimed_storage(objects: &Objects, key: &Key) -> Result<Storage, String> {
+fn claimed_storage(objects: &Objects, key: &Key) -> Result<Storage, PodConversionError> {
     let name = &key.1;
     let claim = objects.claims.get(key);
-    let claim =
-        claim.ok_or_else(|| format!("PersistentVolumeClaim \"{name}\" not found; create it"))?;
+    let claim = claim.ok_or_else(|| PodConversionError::ClaimNotFound { name: name.clone() })?;
     let bound = claim
         .spec
         .as_ref()
@@ -242,7 +245,7 @@ fn claimed_storage(objects: &Objects, key: &Key) -> Result<Storage, String> {
                 .is_some_and(|it| it.uid == claim.metadata.uid)
         });
     let (volume, spec) =
-        bound.ok_or_else(|| format!("PersistentVolumeClaim \"{name}\" is not bound"))?;
+        bound.ok_or_else(|| PodConversionError::ClaimNotBound { name: name.clone() })?;
     let id = text(&volume.metadata.name).to_owned();
     if is_ours(volume) {
         let size = size_of(volume);
@@ -252,9 +255,9 @@ fn claimed_storage(objects: &Objects, key: &Key) -> Result<Storage, String> {
     let path = host
         .or_else(|| Some(&spec.local.as_ref()?.path))
         .filter(|it| it.starts_with('/'));
-    path.cloned().map(Storage::Host).ok_or_else(|| {
-        format!("the type of PersistentVolume \"{id}\" is not supported; use hostPath, local or the StorageClass standard")
-    })
+    path.cloned()
+        .map(Storage::Host)
+        .ok_or(PodConversionError::UnsupportedVolumeType { name: id })
 }
 
 /// The storage of a claim or host path, or `None` for other volumes.
@@ -262,7 +265,7 @@ pub(super) fn storage(
     objects: &Objects,
     pod: &Pod,
     volume: &Volume,
-) -> Result<Option<Storage>, String> {
+) -> Result<Option<Storage>, PodConversionError> {
     match claim_key(pod, volume) {
         Some(key) => claimed_storage(objects, &key).map(Some),
         None => Ok(volume
@@ -295,7 +298,10 @@ pub(crate) fn has_claims(pod: &Pod) -> bool {
 }
 
 /// The volume as the group's tasks share it, or `None` for a host path.
-pub(super) fn shared(placed: &Placed<'_>, volume: &Volume) -> Result<Option<SharedVolume>, String> {
+pub(super) fn shared(
+    placed: &Placed<'_>,
+    volume: &Volume,
+) -> Result<Option<SharedVolume>, PodConversionError> {
     let source = match (
         storage(placed.objects, placed.pod, volume)?,
         files(placed, volume)?,

@@ -61,13 +61,22 @@ impl Verb {
     }
 }
 
-impl std::str::FromStr for Verb {
-    type Err = String;
+/// A word that is not a [`Verb`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("unknown verb {given:?}; use check, start, list or stop")]
+pub struct UnknownVerbError {
+    given: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl std::str::FromStr for Verb {
+    type Err = UnknownVerbError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut all = [Self::Check, Self::Start, Self::List, Self::Stop].into_iter();
         all.find(|verb| verb.as_str() == text)
-            .ok_or_else(|| format!("unknown verb {text:?}; use check, start, list or stop"))
+            .ok_or_else(|| UnknownVerbError {
+                given: text.to_owned(),
+            })
     }
 }
 

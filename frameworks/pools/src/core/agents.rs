@@ -8,6 +8,7 @@ use allotment_framework_sdk::proto::allot;
 use allotment_framework_sdk::types::Random;
 
 use super::Core;
+use super::error::ProvisioningCallError;
 use super::machine::{Machine, MachineRecord, Phase};
 use super::pool::{Backoff, Pool, Removal};
 use super::spec::ORPHAN_TIME;
@@ -49,7 +50,7 @@ impl Core {
     pub(super) fn on_synced(
         &mut self,
         now: Timestamp,
-        view: Result<allot::SyncPoolsResponse, String>,
+        view: Result<allot::SyncPoolsResponse, ProvisioningCallError>,
     ) {
         let took = now.since(self.sync_began.take().unwrap_or(now));
         self.next_sync = now

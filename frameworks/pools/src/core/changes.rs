@@ -6,6 +6,7 @@ use allotment_framework_sdk::runtime::Failure;
 use allotment_framework_sdk::runtime::axum::http::StatusCode;
 
 use super::Core;
+use super::ids::PoolOwnerId;
 use super::machine::Phase;
 use super::pool::{Backoff, Pool, PoolRecord, Removal};
 use super::spec::{Spec, check_name};
@@ -14,11 +15,26 @@ use super::spec::{Spec, check_name};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Adds a pool. The same definition again changes nothing.
-    Add(String, Box<Spec>),
+    Add {
+        /// The pool's name.
+        name: String,
+        /// Its definition.
+        spec: Box<Spec>,
+    },
     /// Adds a pool, or replaces its definition.
-    Replace(String, Box<Spec>),
+    Replace {
+        /// The pool's name.
+        name: String,
+        /// Its definition.
+        spec: Box<Spec>,
+    },
     /// Removes a pool once its machines are gone.
-    Remove(String, Removal),
+    Remove {
+        /// The pool's name.
+        name: String,
+        /// How its machines are stopped.
+        removal: Removal,
+    },
 }
 
 /// The error for an unknown name.
@@ -34,7 +50,7 @@ impl Core {
     pub(super) fn on_request(&mut self, now: Timestamp, request: Request) -> Result<(), Failure> {
         self.next_sync = self.next_sync.min(now);
         match request {
-            Request::Add(name, spec)
+            Request::Add { name, spec }
                 if self.pools.get(&name).is_some_and(|it| *it.spec() != *spec) =>
             {
                 let why = format!(
@@ -42,10 +58,10 @@ impl Core {
                 );
                 Err(Failure::new(StatusCode::CONFLICT, why))
             }
-            Request::Add(name, spec) | Request::Replace(name, spec) => {
+            Request::Add { name, spec } | Request::Replace { name, spec } => {
                 self.define(now, name, *spec)
             }
-            Request::Remove(name, removal) => {
+            Request::Remove { name, removal } => {
                 let pool = self.pools.get_mut(&name).ok_or_else(|| not_found(&name))?;
                 pool.record.removal = pool.record.removal.max(Some(removal));
                 (pool.is_dirty, pool.listing.is_empty) = (true, false);
@@ -76,7 +92,7 @@ impl Core {
         let mut pool = Pool {
             record: PoolRecord {
                 spec,
-                owner: format!("{name}-{:06x}", self.random.below(1 << 24)),
+                owner: PoolOwnerId(format!("{name}-{:06x}", self.random.below(1 << 24))),
                 ..PoolRecord::default()
             },
             name: name.clone(),

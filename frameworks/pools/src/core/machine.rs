@@ -6,6 +6,8 @@ use allotment_framework_sdk::Timestamp;
 use allotment_framework_sdk::proto::allot::PoolAgent;
 use serde::{Deserialize, Serialize};
 
+use super::ids::ProviderMachineId;
+
 /// A machine's lifecycle. It only moves forward.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -47,7 +49,7 @@ pub(super) struct MachineRecord {
     /// The pool's generation when it was requested.
     pub(super) generation: u32,
     /// The provider's id.
-    pub(super) id: Option<String>,
+    pub(super) id: Option<ProviderMachineId>,
     pub(super) phase: Phase,
     /// When the phase began, in milliseconds since the Unix epoch.
     pub(super) since_ms: u64,

@@ -6,7 +6,9 @@
 
 mod agents;
 mod changes;
+mod error;
 mod explain;
+mod ids;
 mod machine;
 mod packing;
 mod pool;
@@ -29,6 +31,8 @@ use allotment_framework_sdk::{Event, FrameworkId, Timestamp};
 use allotment_providers::contract;
 
 pub use self::changes::{Request, not_found};
+pub use self::error::{AgentFlagsError, PoolSpecError, ProviderCallError, ProvisioningCallError};
+pub use self::ids::{PoolOwnerId, ProviderMachineId};
 pub use self::machine::Phase;
 use self::pool::Pool;
 pub use self::pool::Removal;
@@ -63,7 +67,7 @@ pub struct Target {
     /// The pool's name.
     pub pool: String,
     /// The start of its machines' names.
-    pub owner: String,
+    pub owner: PoolOwnerId,
     /// The provider's name.
     pub provider: String,
     /// The provider's settings.
@@ -95,7 +99,7 @@ pub enum Effect {
         /// The pool.
         target: Target,
         /// The provider's id of the machine.
-        id: String,
+        id: ProviderMachineId,
     },
     /// Revokes the credentials of machines.
     Release(Vec<String>),
@@ -104,18 +108,42 @@ pub enum Effect {
 }
 
 /// The result of an [`Effect`]. Pools are named by [`Target::owner`].
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug)]
 pub enum Notice {
     /// The master's view.
-    Synced(Result<allot::SyncPoolsResponse, String>),
+    Synced(Result<allot::SyncPoolsResponse, ProvisioningCallError>),
     /// The provider's id for the machine with this number.
-    Started(String, u64, Result<String, String>),
+    Started {
+        /// The pool.
+        owner: PoolOwnerId,
+        /// The machine's number in the pool.
+        number: u64,
+        /// The result of the provider's `start`.
+        result: Result<ProviderMachineId, ProviderCallError>,
+    },
     /// The pool's machines.
-    Listed(String, Result<Vec<contract::Listed>, String>),
+    Listed {
+        /// The pool.
+        owner: PoolOwnerId,
+        /// The result of the provider's `list`.
+        result: Result<Vec<contract::Listed>, ProviderCallError>,
+    },
     /// The outcome for the machine with this id.
-    Stopped(String, String, Result<(), String>),
+    Stopped {
+        /// The pool.
+        owner: PoolOwnerId,
+        /// The machine.
+        id: ProviderMachineId,
+        /// The result of the provider's `stop`.
+        result: Result<(), ProviderCallError>,
+    },
     /// The outcome for these machines.
-    Released(Vec<String>, Result<(), String>),
+    Released {
+        /// The machines' names.
+        machines: Vec<String>,
+        /// Whether the master revoked their credentials.
+        result: Result<(), ProvisioningCallError>,
+    },
 }
 
 /// The controller's state.
@@ -129,7 +157,7 @@ pub struct Core {
     notes: Vec<allot::DemandNote>,
     /// The masters' addresses, for new agents.
     masters: Vec<String>,
-    master_error: Option<String>,
+    master_error: Option<ProvisioningCallError>,
     /// The machines have their agents. Before that, none may count as gone.
     has_view: bool,
     /// The last call to the master had pools, so one more must withdraw them.
@@ -143,29 +171,44 @@ pub struct Core {
 
 impl Core {
     fn on_notice(&mut self, now: Timestamp, notice: Notice) {
-        fn owned<'a>(pools: &'a mut BTreeMap<String, Pool>, owner: &str) -> Option<&'a mut Pool> {
-            pools.values_mut().find(|pool| pool.record.owner == owner)
+        fn owned<'a>(
+            pools: &'a mut BTreeMap<String, Pool>,
+            owner: &PoolOwnerId,
+        ) -> Option<&'a mut Pool> {
+            pools.values_mut().find(|pool| pool.record.owner == *owner)
         }
         match notice {
             Notice::Synced(view) => self.on_synced(now, view),
-            Notice::Started(owner, number, id) => {
+            Notice::Started {
+                owner,
+                number,
+                result,
+            } => {
                 if let Some(pool) = owned(&mut self.pools, &owner) {
-                    pool.on_started(now, number, id);
+                    pool.on_started(now, number, result);
                 }
             }
-            Notice::Listed(owner, listed) => {
+            Notice::Listed { owner, result } => {
                 if let Some(pool) = owned(&mut self.pools, &owner) {
-                    pool.on_listed(now, listed, &mut self.out.then);
+                    pool.on_listed(now, result, &mut self.out.then);
                 }
             }
-            Notice::Stopped(owner, id, result) => {
+            Notice::Stopped { owner, id, result } => {
                 if let Some(pool) = owned(&mut self.pools, &owner) {
                     pool.on_stopped(now, &id, result);
                 }
             }
-            Notice::Released(names, Ok(())) => self.on_released(now, &names),
-            Notice::Released(_, Err(error)) => {
-                tracing::warn!(error, "cannot revoke the credentials of stopped machines");
+            Notice::Released {
+                machines,
+                result: Ok(()),
+            } => self.on_released(now, &machines),
+            Notice::Released {
+                result: Err(error), ..
+            } => {
+                tracing::warn!(
+                    error = error.to_string(),
+                    "cannot revoke the credentials of stopped machines"
+                );
                 self.next_release = Some(now + RELEASE_AGAIN);
             }
         }

@@ -10,6 +10,7 @@ use allotment_framework_sdk::types::ExponentialBackoff;
 use allotment_framework_sdk::{Fixed, Name, Resources, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::ids::{PoolOwnerId, ProviderMachineId};
 use super::machine::{Machine, Phase};
 use super::spec::Spec;
 use super::view::{DemandView, Event};
@@ -50,7 +51,7 @@ pub(super) struct Learned {
 pub(super) struct PoolRecord {
     pub(super) spec: Spec,
     /// The start of its machines' names.
-    pub(super) owner: String,
+    pub(super) owner: PoolOwnerId,
     /// How many machines it has requested. Their numbers start at 1 and are never reused.
     pub(super) n_requested: u64,
     /// Grows when a new definition changes the agents.
@@ -91,7 +92,7 @@ pub(super) struct Listing {
     /// The last one succeeded and was empty.
     pub(super) is_empty: bool,
     /// The provider ids of unknown machines for which `stop` is running.
-    pub(super) orphans: Vec<String>,
+    pub(super) orphans: Vec<ProviderMachineId>,
 }
 
 #[derive(Debug, Default)]
@@ -122,7 +123,7 @@ impl Pool {
 
     /// The number in a machine's name, if the name is of this pool.
     pub(super) fn number_of(&self, name: &str) -> Option<u64> {
-        let number = name.strip_prefix(&self.record.owner)?.strip_prefix('-')?;
+        let number = name.strip_prefix(&self.record.owner.0)?.strip_prefix('-')?;
         number
             .parse()
             .ok()

@@ -11,7 +11,7 @@ use allotment_providers::contract::{Listed, State, poll_interval};
 
 use super::machine::Phase;
 use super::pool::{Backoff, Pool, Removal};
-use super::{Effect, Target};
+use super::{Effect, ProviderCallError, ProviderMachineId, Target};
 
 /// How long a provider's command may run.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -90,7 +90,12 @@ impl Pool {
         }
     }
 
-    pub(super) fn on_started(&mut self, now: Timestamp, number: u64, id: Result<String, String>) {
+    pub(super) fn on_started(
+        &mut self,
+        now: Timestamp,
+        number: u64,
+        id: Result<ProviderMachineId, ProviderCallError>,
+    ) {
         let Some(machine) = self.machines.get_mut(&number) else {
             return;
         };
@@ -106,21 +111,26 @@ impl Pool {
             Err(error) => {
                 (machine.settled_at, machine.is_absent) = (now, false);
                 self.listing.ended = Timestamp::ZERO;
-                self.lose(now, number, &error);
+                self.lose(now, number, &error.to_string());
             }
         }
     }
 
-    pub(super) fn on_stopped(&mut self, now: Timestamp, id: &str, result: Result<(), String>) {
+    pub(super) fn on_stopped(
+        &mut self,
+        now: Timestamp,
+        id: &ProviderMachineId,
+        result: Result<(), ProviderCallError>,
+    ) {
         self.listing.orphans.retain(|orphan| orphan != id);
         let mut machines = self.machines.values_mut();
         let found = machines.find(|it| {
-            it.is_busy && it.phase() == Phase::Stopping && it.record.id.as_deref() == Some(id)
+            it.is_busy && it.phase() == Phase::Stopping && it.record.id.as_ref() == Some(id)
         });
         if let Some(machine) = found {
             (machine.is_busy, machine.next_stop) =
                 (false, now.max(self.listing.allowed_at) + STOP_AGAIN);
-            machine.reason = result.clone().err();
+            machine.reason = result.as_ref().err().map(ToString::to_string);
             if result.is_ok() && !std::mem::replace(&mut machine.was_stopped, true) {
                 (machine.settled_at, machine.is_absent) = (now, false);
                 self.listing.ended = Timestamp::ZERO;
@@ -134,7 +144,7 @@ impl Pool {
     pub(super) fn on_listed(
         &mut self,
         now: Timestamp,
-        listed: Result<Vec<Listed>, String>,
+        listed: Result<Vec<Listed>, ProviderCallError>,
         effects: &mut Vec<Effect>,
     ) {
         let began = self.listing.began.take().unwrap_or(now);
@@ -144,7 +154,7 @@ impl Pool {
             Ok(listed) => listed,
             Err(error) => {
                 self.listing.is_empty = false;
-                return self.listing.backoff.fail(now, &error);
+                return self.listing.backoff.fail(now, &error.to_string());
             }
         };
         // A provider that lists too much must not make us stop machines of others.
@@ -155,20 +165,20 @@ impl Pool {
         for entry in listed {
             let number = self.number_of(&entry.name).filter(|number| {
                 let id = self.machines.get(number).map(|it| it.record.id.as_ref());
-                id.is_some_and(|id| id.is_none_or(|id| *id == entry.id))
+                id.is_some_and(|id| id.is_none_or(|id| id.0 == entry.id))
             });
             if let Some(number) = number {
                 seen.insert(number);
                 self.on_seen(now, number, entry);
             } else if self.listing.orphans.len() < CALLS_MAX as usize
-                && !self.listing.orphans.contains(&entry.id)
+                && !self.listing.orphans.iter().any(|id| id.0 == entry.id)
             {
                 self.log(
                     now,
                     format!("stopping {} ({}), which is unknown", entry.name, entry.id),
                 );
-                self.listing.orphans.push(entry.id.clone());
-                let (target, id) = (self.target(), entry.id);
+                let (target, id) = (self.target(), ProviderMachineId(entry.id));
+                self.listing.orphans.push(id.clone());
                 effects.push(Effect::Stop { target, id });
             }
         }
@@ -197,7 +207,7 @@ impl Pool {
         };
         // The running `start` reports the id itself.
         if machine.record.id.is_none() && !machine.is_busy {
-            (machine.record.id, machine.is_dirty) = (Some(entry.id), true);
+            (machine.record.id, machine.is_dirty) = (Some(ProviderMachineId(entry.id)), true);
         }
         machine.settled_at = machine.settled_at.min(now);
         machine.is_listed_queued = entry.state == State::Queued;

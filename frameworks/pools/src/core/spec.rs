@@ -9,7 +9,9 @@ use allotment_framework_sdk::{FaultDomain, Name, Resources, Role};
 use allotment_providers::contract;
 use serde::{Deserialize, Serialize};
 
-const NAME_LEN_MAX: usize = 32;
+use super::error::PoolSpecError;
+
+pub(super) const NAME_LEN_MAX: usize = 32;
 /// The largest definition, as JSON.
 pub const SPEC_LEN_MAX: usize = 64 * 1024;
 const YEAR_SECS: u64 = 365 * 24 * 3600;
@@ -100,7 +102,7 @@ impl Default for Spec {
 ///
 /// # Errors
 /// What a valid name looks like.
-pub fn check_name(kind: &str, name: &str) -> Result<(), String> {
+pub fn check_name(kind: &'static str, name: &str) -> Result<(), PoolSpecError> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.chars().all(is_plain)
@@ -108,11 +110,10 @@ pub fn check_name(kind: &str, name: &str) -> Result<(), String> {
     {
         return Ok(());
     }
-    Err(format!(
-        "invalid {kind} name {:?}; start with a letter, and use at most {NAME_LEN_MAX} lowercase \
-         letters, digits and hyphens",
-        format!("{name:.100}")
-    ))
+    Err(PoolSpecError::InvalidName {
+        kind,
+        name: format!("{name:.100}"),
+    })
 }
 
 fn flag_name(flag: &str) -> &str {
@@ -124,27 +125,24 @@ impl Spec {
     ///
     /// # Errors
     /// The first invalid value, and the fix.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), PoolSpecError> {
         check_name("provider", &self.provider)?;
-        let resources: Resources = self.resources.parse().map_err(|it| format!("{it}"))?;
+        let resources: Resources = self.resources.parse()?;
         if resources.cpus().is_zero() || resources.mem().is_zero() {
-            return Err(format!(
-                "the resources {:?} lack cpus or mem; describe one agent, such as `cpus:4;mem:16g`",
-                self.resources
-            ));
+            return Err(PoolSpecError::MissingCpusOrMemory {
+                resources: self.resources.clone(),
+            });
         }
-        let attributes: Attributes = self.attributes.parse().map_err(|it| format!("{it}"))?;
+        let attributes: Attributes = self.attributes.parse()?;
         let mut names = attributes.to_wire().into_iter().map(|it| it.name);
         if let Some(name) = names.find(|name| name.starts_with("allot.")) {
-            return Err(format!(
-                "the attribute {name:?} is reserved; use a name without the prefix `allot.`"
-            ));
+            return Err(PoolSpecError::ReservedAttribute { name });
         }
         if let Some(domain) = &self.domain {
-            domain.parse::<FaultDomain>().map_err(|it| it.to_string())?;
+            domain.parse::<FaultDomain>()?;
         }
         for role in &self.roles {
-            Role::parse(role).map_err(|it| it.to_string())?;
+            Role::parse(role)?;
         }
         let ranges = [
             ("maximum", self.max.into(), 1, MACHINES_MAX.into()),
@@ -177,31 +175,36 @@ impl Spec {
         ];
         for (what, value, least, most) in ranges {
             if !(least..=most).contains(&value) {
-                return Err(format!("the {what} is {value}; use {least} to {most}"));
+                return Err(PoolSpecError::OutOfRange {
+                    setting: what,
+                    value,
+                    min: least,
+                    max: most,
+                });
             }
         }
         for master in self.agent_master.iter().flat_map(|all| all.split(',')) {
-            allotment_framework_sdk::config::master_url(master).map_err(|it| it.to_string())?;
+            allotment_framework_sdk::config::master_url(master)?;
         }
         self.check_flags()
     }
 
-    fn check_flags(&self) -> Result<(), String> {
+    fn check_flags(&self) -> Result<(), PoolSpecError> {
         for flag in &self.agent_flags {
             let name = flag_name(flag);
             if !name.starts_with("--") || name.contains(char::is_whitespace) {
-                return Err(format!(
-                    "invalid agent flag {flag:?}; write `--flag` or `--flag=VALUE`"
-                ));
+                return Err(PoolSpecError::InvalidFlag { flag: flag.clone() });
             }
-            if let Some((_, other)) = RESERVED_FLAGS.iter().find(|(known, _)| *known == name) {
-                return Err(format!("the pool sets the agent flag {name}; use {other}"));
+            if let Some(&(flag, alternative)) =
+                RESERVED_FLAGS.iter().find(|(known, _)| *known == name)
+            {
+                return Err(PoolSpecError::ReservedFlag { flag, alternative });
             }
         }
         let options = self.options.iter().flat_map(|(key, value)| [key, value]);
         let texts = options.chain(&self.agent_flags).chain([&self.attributes]);
         match texts.into_iter().find(|text| text.contains('\0')) {
-            Some(text) => Err(format!("{text:?} contains a NUL character; remove it")),
+            Some(text) => Err(PoolSpecError::NulCharacter { text: text.clone() }),
             None => Ok(()),
         }
     }

@@ -6,6 +6,7 @@ use allotment_framework_sdk::security::{Caller, Object, Right};
 use serde::{Deserialize, Serialize};
 
 use super::Core;
+use super::error::ProvisioningCallError;
 use super::explain::counted;
 use super::machine::{Machine, Phase};
 use super::pool::Pool;
@@ -135,7 +136,7 @@ impl Pool {
         };
         MachineView {
             name: self.machine_name(number),
-            id: machine.record.id.clone(),
+            id: machine.record.id.as_ref().map(ToString::to_string),
             state: machine.phase(),
             since: machine.record.since_ms as f64 / 1000.0,
             reason,
@@ -146,7 +147,10 @@ impl Pool {
     }
 
     /// The state, its summary, and the time of the next attempt.
-    fn state(&self, master_error: Option<&String>) -> (&'static str, String, Option<f64>) {
+    fn state(
+        &self,
+        master_error: Option<&ProvisioningCallError>,
+    ) -> (&'static str, String, Option<f64>) {
         let (n_all, n_starting) = (
             self.count(|_| true),
             self.count(|it| it.phase() < Phase::Running),

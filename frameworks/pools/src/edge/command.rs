@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
-use crate::core::{CALL_TIMEOUT, Target};
+use crate::core::{CALL_TIMEOUT, ProviderCallError, ProviderMachineId, Target};
 
 /// The CLI waits 30 s for a response.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
@@ -21,6 +21,23 @@ const OUTPUT_LEN_MAX: usize = 16 << 20;
 /// How much of a provider's error or reason is kept.
 const MESSAGE_CHARS_MAX: usize = 600;
 const ID_LEN_MAX: usize = 256;
+
+/// Why a provider's process gave no response. The text may contain the join token.
+#[derive(Debug, thiserror::Error)]
+enum ProviderProcessError {
+    #[error("cannot run it: {error}")]
+    Spawn { error: std::io::Error },
+    #[error("{error}")]
+    Pipe { error: std::io::Error },
+    #[error("it did not finish within {} s", timeout.as_secs())]
+    TimedOut { timeout: Duration },
+    #[error("{status}")]
+    Exited { status: std::process::ExitStatus },
+    #[error("{stderr}")]
+    Reported { stderr: String },
+    #[error("its output is not the expected JSON: {error}")]
+    InvalidOutput { error: serde_json::Error },
+}
 
 /// Where providers and their files are.
 #[derive(Debug, Clone)]
@@ -34,46 +51,59 @@ pub(super) struct Providers {
 
 impl Providers {
     pub(super) fn directory(&self, target: &Target) -> PathBuf {
-        self.data_dir.join(&target.owner)
+        self.data_dir.join(&target.owner.0)
     }
 
-    pub(super) async fn check(&self, target: &Target, machine: Machine) -> Result<(), String> {
+    pub(super) async fn check(
+        &self,
+        target: &Target,
+        machine: Machine,
+    ) -> Result<(), ProviderCallError> {
         let checked = self.call(target, Verb::Check, Some(machine), None).await;
         self.clean(target).await;
         checked.map(drop)
     }
 
-    pub(super) async fn start(&self, target: &Target, machine: Machine) -> Result<String, String> {
+    pub(super) async fn start(
+        &self,
+        target: &Target,
+        machine: Machine,
+    ) -> Result<ProviderMachineId, ProviderCallError> {
         let response = self.call(target, Verb::Start, Some(machine), None).await?;
         let id = response
             .id
             .filter(|id| (1..=ID_LEN_MAX).contains(&id.len()));
-        id.ok_or_else(|| {
-            format!(
-                "`{} start` printed no \"id\" of 1 to {ID_LEN_MAX} bytes",
-                target.provider
-            )
-        })
+        id.map(ProviderMachineId)
+            .ok_or_else(|| ProviderCallError::MissingId {
+                provider: target.provider.clone(),
+                len_max: ID_LEN_MAX,
+            })
     }
 
-    pub(super) async fn list(&self, target: &Target) -> Result<Vec<Listed>, String> {
+    pub(super) async fn list(&self, target: &Target) -> Result<Vec<Listed>, ProviderCallError> {
         let response = self.call(target, Verb::List, None, None).await?;
-        let missing = || format!("`{} list` printed no \"machines\"", target.provider);
+        let missing = || ProviderCallError::MissingMachines {
+            provider: target.provider.clone(),
+        };
         let mut machines = response.machines.ok_or_else(missing)?;
         for machine in &mut machines {
             if !(1..=ID_LEN_MAX).contains(&machine.id.len()) {
-                return Err(format!(
-                    "`{} list` printed an \"id\" that is not 1 to {ID_LEN_MAX} bytes long",
-                    target.provider
-                ));
+                return Err(ProviderCallError::InvalidListedId {
+                    provider: target.provider.clone(),
+                    len_max: ID_LEN_MAX,
+                });
             }
             machine.reason = machine.reason.as_deref().map(one_line);
         }
         Ok(machines)
     }
 
-    pub(super) async fn stop(&self, target: &Target, id: String) -> Result<(), String> {
-        self.call(target, Verb::Stop, None, Some(id))
+    pub(super) async fn stop(
+        &self,
+        target: &Target,
+        id: ProviderMachineId,
+    ) -> Result<(), ProviderCallError> {
+        self.call(target, Verb::Stop, None, Some(id.0))
             .await
             .map(drop)
     }
@@ -86,17 +116,15 @@ impl Providers {
     }
 
     /// An installed command takes precedence, so that a site can wrap a built-in provider.
-    fn command(&self, provider: &str) -> Result<Command, String> {
+    fn command(&self, provider: &str) -> Result<Command, ProviderCallError> {
         let installed = self.installed.as_ref().map(|it| it.join(provider));
         if let Some(path) = installed.filter(|path| path.exists()) {
             return Ok(Command::new(path));
         }
         if !BUILT_IN.contains(&provider) {
-            return Err(format!(
-                "unknown provider {provider:?}; use one of {}, or a command in the directory of \
-                 `allot pools --providers`",
-                BUILT_IN.join(", ")
-            ));
+            return Err(ProviderCallError::UnknownProvider {
+                provider: provider.to_owned(),
+            });
         }
         let mut command = Command::new(&self.allot);
         command.args(["pools", "provider", provider]);
@@ -109,58 +137,56 @@ impl Providers {
         verb: Verb,
         machine: Option<Machine>,
         id: Option<String>,
-    ) -> Result<Response, String> {
+    ) -> Result<Response, ProviderCallError> {
         let mut command = self.command(&target.provider)?;
         let directory = self.directory(target);
         let made = std::fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&directory);
-        made.map_err(|error| {
-            format!(
-                "cannot create {}: {error}; see `allot pools --data`",
-                directory.display()
-            )
+        made.map_err(|error| ProviderCallError::CreateDirectory {
+            directory: directory.clone(),
+            error,
         })?;
         let token = machine.as_ref().and_then(|machine| machine.token.clone());
         let request = Request {
             version: VERSION,
             pool: target.pool.clone(),
-            owner: target.owner.clone(),
+            owner: target.owner.0.clone(),
             options: target.options.clone(),
             directory,
             allot: self.allot.clone(),
             machine,
             id,
         };
-        let input = serde_json::to_vec(&request).map_err(|error| error.to_string())?;
+        let input = serde_json::to_vec(&request)
+            .map_err(|error| ProviderCallError::EncodeRequest { error })?;
         let timeout = if verb == Verb::Check {
             CHECK_TIMEOUT
         } else {
             CALL_TIMEOUT
         };
         let output = run(command.arg(verb.as_str()), &input, timeout).await;
-        output.and_then(|output| parse(&output)).map_err(|mut why| {
+        output.and_then(|output| parse(&output)).map_err(|error| {
+            let mut why = error.to_string();
             // All users can read the error, and a provider may quote its input.
             if let Some(token) = &token {
                 why = why.replace(token, "TOKEN");
             }
-            format!(
-                "`{} {}` failed: {}",
-                target.provider,
-                verb.as_str(),
-                one_line(&why)
-            )
+            ProviderCallError::CommandFailed {
+                provider: target.provider.clone(),
+                verb,
+                message: one_line(&why),
+            }
         })
     }
 }
 
-fn parse(output: &[u8]) -> Result<Response, String> {
+fn parse(output: &[u8]) -> Result<Response, ProviderProcessError> {
     if output.trim_ascii().is_empty() {
         return Ok(Response::default());
     }
-    serde_json::from_slice(output)
-        .map_err(|error| format!("its output is not the expected JSON: {error}"))
+    serde_json::from_slice(output).map_err(|error| ProviderProcessError::InvalidOutput { error })
 }
 
 /// The end of a text, which has the cause, on one line.
@@ -177,7 +203,11 @@ fn one_line(text: &str) -> String {
 }
 
 /// Returns the command's stdout, or its stderr as the error.
-async fn run(command: &mut Command, input: &[u8], timeout: Duration) -> Result<Vec<u8>, String> {
+async fn run(
+    command: &mut Command,
+    input: &[u8],
+    timeout: Duration,
+) -> Result<Vec<u8>, ProviderProcessError> {
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -186,20 +216,21 @@ async fn run(command: &mut Command, input: &[u8], timeout: Duration) -> Result<V
         .env_remove("ALLOT_CREDENTIALS")
         .process_group(0)
         .spawn();
-    let mut child = spawned.map_err(|error| format!("cannot run it: {error}"))?;
+    let mut child = spawned.map_err(|error| ProviderProcessError::Spawn { error })?;
     let group = child.id().and_then(|id| i32::try_from(id).ok());
     let finished = tokio::time::timeout(timeout, exchange(&mut child, input)).await;
     let why = match finished {
         Ok(Ok((status, output, _))) if status.success() => return Ok(output),
         Ok(Ok((status, _, errors))) if errors.trim_ascii().is_empty() => {
-            return Err(status.to_string());
+            return Err(ProviderProcessError::Exited { status });
         }
         Ok(Ok((.., errors))) => {
             let text = String::from_utf8_lossy(&errors);
-            return Err(text.trim().trim_start_matches("error: ").to_owned());
+            let stderr = text.trim().trim_start_matches("error: ").to_owned();
+            return Err(ProviderProcessError::Reported { stderr });
         }
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("it did not finish within {} s", timeout.as_secs()),
+        Ok(Err(error)) => ProviderProcessError::Pipe { error },
+        Err(_) => ProviderProcessError::TimedOut { timeout },
     };
     if let Some(group) = group {
         let _already_ended = killpg(Pid::from_raw(group), Signal::SIGKILL);
@@ -241,24 +272,29 @@ async fn read(stream: Option<impl AsyncRead + Unpin>) -> std::io::Result<Vec<u8>
 mod tests {
     use super::*;
 
-    async fn shell(script: &str, timeout: Duration) -> Result<Vec<u8>, String> {
+    async fn shell(script: &str, timeout: Duration) -> Result<Vec<u8>, ProviderProcessError> {
         run(Command::new("sh").args(["-c", script]), b"{}", timeout).await
     }
 
     #[tokio::test]
     async fn a_provider_that_hangs_or_floods_is_killed() {
         let hung = shell("sleep 600", Duration::from_millis(50)).await;
-        assert!(hung.unwrap_err().contains("did not finish"));
+        assert!(hung.unwrap_err().to_string().contains("did not finish"));
         let flooded = shell("cat /dev/zero", CALL_TIMEOUT).await;
-        assert!(flooded.unwrap_err().contains("more than 16 MiB"));
+        assert!(
+            flooded
+                .unwrap_err()
+                .to_string()
+                .contains("more than 16 MiB")
+        );
     }
 
     #[tokio::test]
     async fn a_failure_is_reported_in_the_providers_words() {
         let failed = shell("echo 'no such partition' >&2; exit 1", CALL_TIMEOUT).await;
-        assert_eq!(failed.unwrap_err(), "no such partition");
+        assert_eq!(failed.unwrap_err().to_string(), "no such partition");
         assert_eq!(
-            shell("exit 3", CALL_TIMEOUT).await.unwrap_err(),
+            shell("exit 3", CALL_TIMEOUT).await.unwrap_err().to_string(),
             "exit status: 3"
         );
         assert_eq!(shell("cat", CALL_TIMEOUT).await.unwrap(), b"{}");

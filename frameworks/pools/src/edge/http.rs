@@ -13,7 +13,9 @@ use serde::Deserialize;
 
 use super::Pools;
 use crate::core::view::PoolView;
-use crate::core::{Removal, Request, SPEC_LEN_MAX, Spec, Target, check_name, not_found};
+use crate::core::{
+    PoolOwnerId, Removal, Request, SPEC_LEN_MAX, Spec, Target, check_name, not_found,
+};
 
 pub(super) fn routes(routes: Routes<Pools>) -> Routes<Pools> {
     routes
@@ -75,7 +77,7 @@ async fn define(
     spec.validate().map_err(Failure::invalid)?;
     let target = Target {
         pool: name.clone(),
-        owner: format!("{name}-000000"),
+        owner: PoolOwnerId(format!("{name}-000000")),
         provider: spec.provider.clone(),
         options: spec.options.clone(),
     };
@@ -86,8 +88,14 @@ async fn define(
     let checked = service.providers.check(&target, example).await;
     checked.map_err(Failure::invalid)?;
     let request = match query.replace {
-        true => Request::Replace(name.clone(), spec),
-        false => Request::Add(name.clone(), spec),
+        true => Request::Replace {
+            name: name.clone(),
+            spec,
+        },
+        false => Request::Add {
+            name: name.clone(),
+            spec,
+        },
     };
     leader.handle.ask(request).await??;
     show(leader, Extension(caller), Path(name)).await
@@ -108,7 +116,10 @@ async fn remove(
     may_change(&caller)?;
     leader
         .handle
-        .ask(Request::Remove(name, query.mode))
+        .ask(Request::Remove {
+            name,
+            removal: query.mode,
+        })
         .await??;
     Ok(StatusCode::ACCEPTED)
 }

@@ -18,7 +18,9 @@ use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 
 use self::command::Providers;
-use crate::core::{Core, Effect, Notice, Settings};
+use crate::core::{
+    AgentFlagsError, Core, Effect, Notice, ProviderCallError, ProvisioningCallError, Settings,
+};
 
 /// The default port.
 pub const PORT: u16 = 7080;
@@ -44,7 +46,7 @@ pub struct Config {
     /// The settings of the core.
     pub settings: Settings,
     /// Checks the arguments that a new pool's agents would get.
-    pub check_agent_flags: fn(&[String]) -> Result<(), String>,
+    pub check_agent_flags: fn(&[String]) -> Result<(), AgentFlagsError>,
 }
 
 impl From<Launch> for Config {
@@ -176,35 +178,55 @@ impl Service for Pools {
 }
 
 async fn perform(cluster: Cluster, providers: Arc<Providers>, effect: Effect) -> Option<Notice> {
+    let call_failed = |message| ProvisioningCallError { message };
     match effect {
         Effect::Respond(..) => None,
-        Effect::Sync(request) => Some(Notice::Synced(cluster.sync_pools(&request).await)),
+        Effect::Sync(request) => {
+            let view = cluster.sync_pools(&request).await;
+            Some(Notice::Synced(view.map_err(call_failed)))
+        }
         Effect::Start {
             target,
             number,
             mut machine,
             token_life,
         } => {
-            let id = match cluster.admit_machine(&machine.name, token_life).await {
+            let result = match cluster.admit_machine(&machine.name, token_life).await {
                 Ok(token) => {
                     machine.token = token;
                     providers.start(&target, machine).await
                 }
-                Err(error) => Err(format!("cannot create a join token: {error}")),
+                Err(message) => Err(ProviderCallError::JoinToken {
+                    error: call_failed(message),
+                }),
             };
-            Some(Notice::Started(target.owner, number, id))
+            Some(Notice::Started {
+                owner: target.owner,
+                number,
+                result,
+            })
         }
         Effect::List(target) => {
-            let listed = providers.list(&target).await;
-            Some(Notice::Listed(target.owner, listed))
+            let result = providers.list(&target).await;
+            Some(Notice::Listed {
+                owner: target.owner,
+                result,
+            })
         }
         Effect::Stop { target, id } => {
-            let stopped = providers.stop(&target, id.clone()).await;
-            Some(Notice::Stopped(target.owner, id, stopped))
+            let result = providers.stop(&target, id.clone()).await;
+            Some(Notice::Stopped {
+                owner: target.owner,
+                id,
+                result,
+            })
         }
         Effect::Release(machines) => {
             let released = cluster.release_machines(&machines).await;
-            Some(Notice::Released(machines, released))
+            Some(Notice::Released {
+                machines,
+                result: released.map_err(call_failed),
+            })
         }
         Effect::Clean(target) => {
             providers.clean(&target).await;
