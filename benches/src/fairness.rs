@@ -107,7 +107,7 @@ fn parts(args: &Args) -> anyhow::Result<()> {
         "faster"
     );
     let seeds = args.seed..args.seed + SEEDS;
-    let reports: Result<Vec<Vec<SizeReport>>, String> = seeds
+    let reports: Result<Vec<Vec<SizeReport>>, _> = seeds
         .map(|seed| compare_with_parts(&scenario, seed))
         .collect();
     let reports = reports.map_err(anyhow::Error::msg)?;
@@ -176,7 +176,7 @@ fn mixes(args: &Args) -> anyhow::Result<()> {
         );
         for mix in MIXES {
             let seeds = args.seed..args.seed + SEEDS;
-            let reports: Result<Vec<MixReport>, String> = seeds
+            let reports: Result<Vec<MixReport>, _> = seeds
                 .map(|seed| mix_experiment(seed, args.agents, mix, speech, settings.clone()))
                 .collect();
             println!("{}", line(mix.name, &reports.map_err(anyhow::Error::msg)?));

@@ -17,6 +17,7 @@ use super::faults::plan::Plan;
 use super::rng;
 use super::scenario::Scenario;
 use super::world::Seat;
+use crate::error::SimulationError;
 
 /// Frameworks, in the order of their seats.
 pub(crate) const FRAMEWORKS: usize = 5;
@@ -48,7 +49,11 @@ pub(crate) fn election_timeout(seed: u64) -> Duration {
 }
 
 /// The frameworks with their load; those that the plan leaves out never come.
-pub(crate) fn seats(seed: u64, scenario: &Scenario, plan: &Plan) -> Result<Vec<Seat>, String> {
+pub(crate) fn seats(
+    seed: u64,
+    scenario: &Scenario,
+    plan: &Plan,
+) -> Result<Vec<Seat>, SimulationError> {
     let elastic = |actor| FrameworkActor::Elastic(Box::new(actor));
     let busy = scenario.busy;
     let in_the_store = if seed < SPARK_SEEDS {

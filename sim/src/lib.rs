@@ -21,6 +21,7 @@ mod clock;
 mod cluster_setup;
 #[cfg(test)]
 mod contention;
+mod error;
 mod experiments;
 mod faults;
 mod module;
@@ -35,6 +36,7 @@ mod words;
 mod world;
 
 pub use cluster_setup::SPARK_SEEDS;
+pub use error::{BrokenInvariant, SimulationError};
 pub use experiments::{fairness, lab, sharing};
 pub use faults::injected_bug::InjectedBug;
 /// The earlier name of [`InjectedBug`].

@@ -1,12 +1,13 @@
 //! Which allocation module a simulated master has, and how it is set.
 
-use std::error::Error as _;
 use std::fmt;
 
 use allotment_allocator::modules::DEFAULT;
 use allotment_allocator::{Allocator, Amounts, Drf, Make, Modules, Quota};
 use allotment_types::{Resources, Role};
 use serde_json::Value;
+
+use crate::error::SimulationError;
 
 /// What one role is set to.
 #[derive(Debug, Clone, PartialEq)]
@@ -39,11 +40,14 @@ impl Module {
     ///
     /// # Errors
     /// With the names there are, or what is wrong with the configuration.
-    pub(crate) fn new(name: &str, config: &Value, roles: Vec<RoleSetting>) -> Result<Self, String> {
-        let make = Modules::default().make(name, config).map_err(|error| {
-            let cause = error.source().map(|cause| format!(": {cause}"));
-            format!("{error}{}", cause.unwrap_or_default())
-        })?;
+    pub(crate) fn new(
+        name: &str,
+        config: &Value,
+        roles: Vec<RoleSetting>,
+    ) -> Result<Self, SimulationError> {
+        let make = Modules::default()
+            .make(name, config)
+            .map_err(|error| SimulationError::Module { error })?;
         Ok(Self {
             make: Some(make),
             roles,

@@ -35,7 +35,7 @@ pub(crate) fn play(seed: u64, scenario: &Scenario, plan: &Plan) -> Report {
     });
     let mut world = match world {
         Ok(world) => world,
-        Err(invariant) => return Report::not_begun(seed, invariant),
+        Err(error) => return Report::not_begun(seed, error.to_string()),
     };
     for (at, fault) in &plan.faults {
         if let Fault::Upgrade(node) = fault {
@@ -49,7 +49,7 @@ pub(crate) fn play(seed: u64, scenario: &Scenario, plan: &Plan) -> Report {
         seed,
         step: world.trace.steps(),
         at: world.now(),
-        invariant,
+        invariant: invariant.description,
         cluster: plan.to_string(),
         faults: world.trace.faults().to_vec(),
         tail: world.trace.tail(),

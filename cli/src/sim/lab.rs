@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_sim::lab::{self, LabScenario};
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use indicatif::ProgressStyle;
 
 use super::progress::Progress;
@@ -46,7 +46,6 @@ pub(super) fn run(
             )
         });
     })
-    .map_err(|error| anyhow!(error))
     .with_context(|| format!("scenario {} did not finish", file.display()))?;
     progress.finish();
 

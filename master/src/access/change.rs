@@ -11,6 +11,7 @@ use allotment_security::rights::ANONYMOUS;
 use allotment_security::{Grant, Kind, sealed};
 use allotment_types::Timestamp;
 
+use super::AccessChangeError;
 use super::{Access, GROUP, oidc};
 
 /// How long a token is good unless it says otherwise.
@@ -56,10 +57,11 @@ impl Done {
     }
 }
 
-fn read(rights: &[String]) -> Result<Vec<String>, String> {
+fn read(rights: &[String]) -> Result<Vec<String>, AccessChangeError> {
     let read = rights.iter().map(|right| right.parse::<Grant>());
     read.map(|grant| grant.map(|grant| grant.to_string()))
-        .collect()
+        .collect::<Result<_, _>>()
+        .map_err(|reason| AccessChangeError::InvalidPermission { reason })
 }
 
 impl Access {
@@ -73,7 +75,7 @@ impl Access {
         by: &str,
         now: Timestamp,
         fresh: Fresh,
-    ) -> Result<Done, String> {
+    ) -> Result<Done, AccessChangeError> {
         let mut changed = self.clone();
         let done = changed.apply(change, by, now, fresh)?;
         *self = changed;
@@ -86,22 +88,16 @@ impl Access {
         by: &str,
         now: Timestamp,
         fresh: Fresh,
-    ) -> Result<Done, String> {
+    ) -> Result<Done, AccessChangeError> {
         if !self.is_secured() && !matches!(change, Change::Secure(_)) {
-            return Err(
-                "this cluster is not secured: anyone who can reach it has full access; run `allot \
-                 secure begin` to secure it"
-                    .to_owned(),
-            );
+            return Err(AccessChangeError::NotSecured);
         }
         let seconds = now.as_millis() / 1000;
         self.table.tokens.retain(|token| token.ends_at > seconds);
         match change {
-            Change::Secure(_) if self.is_secured() => {
-                Err("this cluster already has a CA; see `allot secure status`".to_owned())
-            }
+            Change::Secure(_) if self.is_secured() => Err(AccessChangeError::AlreadySecured),
             Change::Secure(_) => {
-                let authority = fresh.authority.ok_or("no CA was created")?;
+                let authority = fresh.authority.ok_or(AccessChangeError::MissingNewCa)?;
                 *self = Self::begin(authority, true);
                 Ok(Done::new(
                     "created the cluster's CA; plaintext and unauthenticated requests are \
@@ -114,7 +110,7 @@ impl Access {
                 let before = self.table.tokens.len();
                 self.table.tokens.retain(|token| token.id != id);
                 if self.table.tokens.len() == before {
-                    return Err(format!("token {id:?} not found; see `allot token list`"));
+                    return Err(AccessChangeError::TokenNotFound { id });
                 }
                 Ok(Done::new(format!("token {id} is revoked")))
             }
@@ -126,7 +122,7 @@ impl Access {
             Change::SetPassword(set) => {
                 let principal = self.principal_mut(&set.name)?;
                 if [ANONYMOUS, GROUP].contains(&&*principal.kind) {
-                    return Err("only users and service accounts have passwords".to_owned());
+                    return Err(AccessChangeError::PasswordNotAllowed);
                 }
                 if set.password.is_some() {
                     principal.password = fresh.password;
@@ -140,7 +136,7 @@ impl Access {
                 })
             }
             Change::Rotate(_) => {
-                let authority = fresh.authority.ok_or("no CA was created")?;
+                let authority = fresh.authority.ok_or(AccessChangeError::MissingNewCa)?;
                 let id = authority.id.clone();
                 self.table.authorities.insert(0, authority);
                 // Their fingerprint is the old one's.
@@ -155,12 +151,10 @@ impl Access {
             Change::Retire(id) | Change::ForceRetire(id) => self.retire(&id),
             Change::ForgetHolder(name) => self.forget_holder(&name).map(Done::new),
             // It changes nothing: whoever has the key answers.
-            Change::RequestCertificate(_) => {
-                Err("no certificate signing request was created".to_owned())
-            }
+            Change::RequestCertificate(_) => Err(AccessChangeError::MissingSigningRequest),
             Change::Certify(certify) => {
                 let signs = self.table.authorities.first_mut();
-                signs.ok_or("there is no CA")?.certified = certify.chain;
+                signs.ok_or(AccessChangeError::NoCa)?.certified = certify.chain;
                 Ok(Done::new(
                     "clients that trust the CA that signed this cluster's CA will also trust its \
                      certificates: those of the masters in a minute, others as they are renewed, \
@@ -172,21 +166,19 @@ impl Access {
         }
     }
 
-    fn principal_mut(&mut self, name: &str) -> Result<&mut PrincipalRecord, String> {
+    fn principal_mut(&mut self, name: &str) -> Result<&mut PrincipalRecord, AccessChangeError> {
         let mut all = self.table.principals.iter_mut();
         all.find(|principal| principal.name == name).ok_or_else(|| {
             let shown: String = name.chars().take(100).collect();
-            format!("{shown:?} not found; see `allot user list`")
+            AccessChangeError::PrincipalNotFound { name: shown }
         })
     }
 
-    fn require(&mut self, force: bool, clear: &[String]) -> Result<Done, String> {
+    fn require(&mut self, force: bool, clear: &[String]) -> Result<Done, AccessChangeError> {
         if !clear.is_empty() && !force {
-            return Err(format!(
-                "these clients connected in plaintext during the last day and would be locked \
-                 out: {}; give them tokens first (`allot token add`), or use --force",
-                clear.join(", ")
-            ));
+            return Err(AccessChangeError::PlaintextClients {
+                clients: clear.join(", "),
+            });
         }
         self.principal_mut(ANONYMOUS)?.rights.clear();
         Ok(Done::new(
@@ -201,16 +193,15 @@ impl Access {
         by: &str,
         now: Timestamp,
         fresh: Fresh,
-    ) -> Result<Done, String> {
-        let kind: Kind = make.kind.parse()?;
+    ) -> Result<Done, AccessChangeError> {
+        let kind: Kind = make
+            .kind
+            .parse()
+            .map_err(|reason| AccessChangeError::InvalidKind { reason })?;
         let rights = read(&make.rights)?;
         let life = make.seconds.map_or(TOKEN_LIFE, Duration::from_secs);
         if life.is_zero() || life > TOKEN_LIFE_MAX {
-            return Err(
-                "a token must be valid for between a second and a year; choose a duration \
-                in that range"
-                    .to_owned(),
-            );
+            return Err(AccessChangeError::TokenLifetime);
         }
         if self.table.tokens.len() >= ROWS_MAX || self.table.principals.len() >= ROWS_MAX {
             return Err(full());
@@ -218,16 +209,14 @@ impl Access {
         match (kind, &make.name) {
             (_, Some(name)) => check_new_name(name)?,
             (Kind::User | Kind::Program, None) => {
-                return Err(format!("a {kind} requires a name; specify one"));
+                return Err(AccessChangeError::NameRequired { kind });
             }
             (Kind::Agent | Kind::Master, None) => {}
         }
         if let (Kind::User | Kind::Program, Some(name)) = (kind, &make.name) {
             self.know(kind, name, rights, now)?;
         } else if !rights.is_empty() {
-            return Err(format!(
-                "a {kind} needs no permissions: it has the ones it needs built in"
-            ));
+            return Err(AccessChangeError::PermissionsNotAllowed { kind });
         }
         if let Some(name) = &make.name {
             self.table.removed.retain(|removed| removed != name);
@@ -265,18 +254,18 @@ impl Access {
         kind: Kind,
         name: Option<&str>,
         now: Timestamp,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, AccessChangeError> {
         if made != Kind::Master || kind == Kind::User {
-            return Err(format!(
-                "the token is for {}, not for {}; create one with `allot token add {kind}`",
-                with_article(made),
-                with_article(kind)
-            ));
+            return Err(AccessChangeError::WrongTokenKind {
+                actual: with_article(made),
+                requested: with_article(kind),
+                kind,
+            });
         }
         if kind != Kind::Program {
             return Ok(false);
         }
-        let name = name.ok_or("a service account requires a name; specify one")?;
+        let name = name.ok_or(AccessChangeError::ServiceAccountNameRequired)?;
         check_new_name(name)?;
         let before = self.table.principals.clone();
         let rights = allotment_proto::pools::service_permissions(name);
@@ -292,18 +281,16 @@ impl Access {
         name: &str,
         rights: Vec<String>,
         now: Timestamp,
-    ) -> Result<(), String> {
+    ) -> Result<(), AccessChangeError> {
         if name == ANONYMOUS {
-            return Err(format!(
-                "{ANONYMOUS} is reserved for unauthenticated requests; choose another name"
-            ));
+            return Err(AccessChangeError::AnonymousReserved);
         }
         if let Ok(known) = self.principal_mut(name) {
             if known.kind != kind.as_str() {
-                return Err(format!(
-                    "{name} is already a {}; choose another name",
-                    known.kind
-                ));
+                return Err(AccessChangeError::NameTaken {
+                    name: name.to_owned(),
+                    kind: known.kind.clone(),
+                });
             }
             known.rights.extend(rights);
             known.rights.sort_unstable();
@@ -320,12 +307,16 @@ impl Access {
         Ok(())
     }
 
-    pub(super) fn grant(&mut self, asked: &ChangeRights, now: Timestamp) -> Result<Done, String> {
+    pub(super) fn grant(
+        &mut self,
+        asked: &ChangeRights,
+        now: Timestamp,
+    ) -> Result<Done, AccessChangeError> {
         let rights = read(&asked.rights)?;
         let group = group_of(&asked.name);
         if group.is_some() && self.principal_mut(&asked.name).is_err() {
             if group.is_none_or(|group| group.is_empty() || group.len() > GROUP_MAX) {
-                return Err(format!("a group name must be 1 to {GROUP_MAX} bytes long"));
+                return Err(AccessChangeError::GroupNameLength { limit: GROUP_MAX });
             }
             if self.table.principals.len() >= ROWS_MAX {
                 return Err(full());
@@ -344,18 +335,18 @@ impl Access {
         Ok(may(principal))
     }
 
-    fn revoke(&mut self, asked: &ChangeRights) -> Result<Done, String> {
+    fn revoke(&mut self, asked: &ChangeRights) -> Result<Done, AccessChangeError> {
         let rights = read(&asked.rights)?;
         let principal = self.principal_mut(&asked.name)?;
         if let Some(right) = rights
             .iter()
             .find(|right| !principal.rights.contains(right))
         {
-            return Err(format!(
-                "{} was not granted {right}; revoke one of the granted permissions: {}",
-                asked.name,
-                shown(&principal.rights)
-            ));
+            return Err(AccessChangeError::NotGranted {
+                name: asked.name.clone(),
+                permission: right.clone(),
+                granted: shown(&principal.rights),
+            });
         }
         principal.rights.retain(|right| !rights.contains(right));
         let done = may(principal);
@@ -363,14 +354,14 @@ impl Access {
         Ok(done)
     }
 
-    fn remove(&mut self, name: String, seconds: u64) -> Result<Done, String> {
+    fn remove(&mut self, name: String, seconds: u64) -> Result<Done, AccessChangeError> {
         if name == ANONYMOUS {
-            return Err("revoke its permissions instead, with `allot user revoke`".to_owned());
+            return Err(AccessChangeError::RemoveAnonymous);
         }
         let is_group = group_of(&name).is_some();
         let has_session = self.table.sessions.iter().any(|open| open.name == name);
         if !is_group && !has_session {
-            check_name(&name)?;
+            check_name(&name).map_err(|reason| AccessChangeError::InvalidName { reason })?;
         }
         let before = self.table.principals.len();
         self.table
@@ -383,7 +374,7 @@ impl Access {
         let was_there = self.table.principals.len() < before;
         self.keep_an_administrator()?;
         if is_group && !was_there {
-            return Err(format!("{name} not found; see `allot user list`"));
+            return Err(AccessChangeError::GroupNotFound { name });
         }
         if !is_group {
             self.table.sessions.retain(|open| open.name != name);
@@ -403,7 +394,7 @@ impl Access {
     }
 
     /// Somebody must be able to take the last change back.
-    fn keep_an_administrator(&self) -> Result<(), String> {
+    fn keep_an_administrator(&self) -> Result<(), AccessChangeError> {
         let all = Grant::Do(
             allotment_security::Right::Administer,
             allotment_security::rights::Scope::Cluster,
@@ -417,19 +408,14 @@ impl Access {
         {
             return Ok(());
         }
-        Err(
-            "the cluster would have no administrator; grant `administer` to another user first"
-                .to_owned(),
-        )
+        Err(AccessChangeError::LastAdministrator)
     }
 
-    fn retire(&mut self, id: &str) -> Result<Done, String> {
+    fn retire(&mut self, id: &str) -> Result<Done, AccessChangeError> {
         let at = self.table.authorities.iter().position(|a| a.id == id);
         match at {
-            None => Err(format!("CA {id:?} not found; see `allot ca show`")),
-            Some(0) => Err(format!(
-                "CA {id} is the active one and cannot be retired; run `allot ca rotate` first"
-            )),
+            None => Err(AccessChangeError::CaNotFound { id: id.to_owned() }),
+            Some(0) => Err(AccessChangeError::CaActive { id: id.to_owned() }),
             Some(at) => {
                 self.table.authorities.remove(at);
                 Ok(Done::new(format!(
@@ -441,24 +427,20 @@ impl Access {
 }
 
 /// Checks that a certificate for this name cannot be taken for another principal's.
-fn check_new_name(name: &str) -> Result<(), String> {
-    check_name(name)?;
+fn check_new_name(name: &str) -> Result<(), AccessChangeError> {
+    check_name(name).map_err(|reason| AccessChangeError::InvalidName { reason })?;
     // Room for a generation.
     let is_short = name.len() + 14 <= allotment_security::identity::NAME_MAX;
     if split_generation(name).1 > 0 || name.starts_with(oidc::SESSION) || !is_short {
-        return Err(format!(
-            "the name {name} is reserved or longer than 114 characters; choose one that neither \
-             starts with `session+` nor ends with `+gen` and a number"
-        ));
+        return Err(AccessChangeError::ReservedName {
+            name: name.to_owned(),
+        });
     }
     Ok(())
 }
 
-fn full() -> String {
-    format!(
-        "the limit of {ROWS_MAX} entries is reached; remove some with `allot token rm` or `allot \
-         user rm`"
-    )
+fn full() -> AccessChangeError {
+    AccessChangeError::TableFull { limit: ROWS_MAX }
 }
 
 /// The group of an OpenID provider that somebody means.

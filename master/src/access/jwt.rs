@@ -19,6 +19,17 @@ const NAME_MAX: usize = 256;
 /// The audience of WLCG tokens that are meant for every service.
 const ANY_AUDIENCE: &str = "https://wlcg.cern.ch/jwt/v1/any";
 
+/// Why a JSON Web Key Set was rejected.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeySetError {
+    #[error(
+        "the key set has no RSA, EC or Ed25519 public key, or exceeds {KEYS_MAX} bytes; use the \
+         JSON at the provider's jwks_uri"
+    )]
+    Unusable,
+}
+
 /// What a valid token says.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claims {
@@ -188,13 +199,10 @@ fn public_keys(set: &str) -> Vec<(Option<String>, DecodingKey)> {
 ///
 /// # Errors
 /// There are none, or the set is too large.
-pub fn check_keys(text: &str) -> Result<usize, String> {
+pub fn check_keys(text: &str) -> Result<usize, KeySetError> {
     let usable = public_keys(text).len();
     if text.len() > KEYS_MAX || usable == 0 {
-        return Err(format!(
-            "the key set has no RSA, EC or Ed25519 public key, or exceeds {KEYS_MAX} bytes; use the \
-             JSON at the provider's jwks_uri"
-        ));
+        return Err(KeySetError::Unusable);
     }
     Ok(usable)
 }

@@ -11,6 +11,24 @@ const KEYS_PER_OWNER_MAX: usize = 10;
 /// The table is one value of the store, and a key takes about 150 bytes of it.
 const KEYS_MAX: usize = 2000;
 
+/// Why an access key was not added.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AddAccessKeyError {
+    #[error("\"{owner:.100}\" is not a user or service account; see `allot user list`")]
+    UnknownOwner { owner: String },
+    #[error(
+        "{owner} has reached the limit of {KEYS_PER_OWNER_MAX} access keys; remove one with \
+         `allot access-key rm`"
+    )]
+    OwnerLimit { owner: String },
+    #[error(
+        "the cluster has reached the limit of {KEYS_MAX} access keys; remove some with `allot \
+         access-key rm`"
+    )]
+    ClusterLimit,
+}
+
 fn manages(caller: &Caller, key: &AccessKeyView) -> bool {
     caller.name() == Some(&key.owner) || caller.can(Right::Administer, Object::Cluster)
 }
@@ -20,26 +38,22 @@ impl Access {
     ///
     /// # Errors
     /// Its owner is no user or service account, or a limit is reached.
-    pub fn add_access_key(&mut self, key: AccessKeyRecord) -> Result<(), String> {
+    pub fn add_access_key(&mut self, key: AccessKeyRecord) -> Result<(), AddAccessKeyError> {
         let owner = &key.view.owner;
         if self.named(owner).is_none() {
-            return Err(format!(
-                "\"{owner:.100}\" is not a user or service account; see `allot user list`"
-            ));
+            return Err(AddAccessKeyError::UnknownOwner {
+                owner: owner.clone(),
+            });
         }
         let keys = &mut self.table.access_keys;
         let own = keys.iter().filter(|known| known.view.owner == *owner);
         if own.count() >= KEYS_PER_OWNER_MAX {
-            return Err(format!(
-                "{owner} has reached the limit of {KEYS_PER_OWNER_MAX} access keys; remove one \
-                 with `allot access-key rm`"
-            ));
+            return Err(AddAccessKeyError::OwnerLimit {
+                owner: owner.clone(),
+            });
         }
         if keys.len() >= KEYS_MAX {
-            return Err(format!(
-                "the cluster has reached the limit of {KEYS_MAX} access keys; remove some with \
-                 `allot access-key rm`"
-            ));
+            return Err(AddAccessKeyError::ClusterLimit);
         }
         keys.push(key);
         Ok(())

@@ -9,6 +9,7 @@ use allotment_security::Kind;
 use allotment_types::Timestamp;
 
 use super::Access;
+use super::AccessChangeError;
 use super::change::Fresh;
 
 impl Access {
@@ -23,13 +24,13 @@ impl Access {
         by: &str,
         now: Timestamp,
         fresh: Fresh,
-    ) -> Result<(), String> {
+    ) -> Result<(), AccessChangeError> {
         let name = format!("{CERTIFICATE_PREFIX}{machine}");
         self.table.machines.retain(|listed| listed != machine);
         if self.table.machines.len() >= MACHINES_MAX as usize {
-            return Err(format!(
-                "the limit of {MACHINES_MAX} machines in pools is reached; lower their maximums"
-            ));
+            return Err(AccessChangeError::TooManyMachines {
+                limit: MACHINES_MAX as usize,
+            });
         }
         self.table.tokens.retain(|token| {
             let of = token.name.as_deref().unwrap_or_default();

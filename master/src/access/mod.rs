@@ -11,6 +11,7 @@
 //! versions carry it along.
 
 pub mod change;
+mod error;
 pub mod jwt;
 pub mod keys;
 mod machines;
@@ -29,6 +30,8 @@ use allotment_security::{Caller, Denied, Grant, Identity, Kind, Right, sealed};
 use allotment_types::Timestamp;
 use bytes::Bytes;
 use prost::Message as _;
+
+pub use error::AccessChangeError;
 
 /// Where the table stands in the store.
 pub const NAMESPACE: &str = "allotment/access";

@@ -5,6 +5,7 @@ use allotment_security::{Caller, Denied, Kind, sealed};
 use allotment_types::Timestamp;
 use bytes::Bytes;
 
+use super::AccessChangeError;
 use super::change::Done;
 use super::jwt::{self, Claims};
 use super::{ADMIN, Access, GROUP, grants};
@@ -17,11 +18,19 @@ const SESSIONS_PER_USER_MAX: usize = 10;
 const SESSION_SECONDS_MAX: u64 = 30 * 24 * 3600;
 const CLOCK_SKEW_MAX: u32 = 3600;
 
+/// Why an OpenID provider's URL was rejected.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProviderUrlError {
+    #[error("the provider's URL {url:.200} is not valid; use one that starts with https://")]
+    NotHttps { url: String },
+}
+
 /// Checks that a provider's URL uses HTTPS, or does not leave this machine.
 ///
 /// # Errors
 /// It does neither.
-pub fn check_url(url: &str) -> Result<(), String> {
+pub fn check_url(url: &str) -> Result<(), ProviderUrlError> {
     let uri: http::Uri = url.parse().unwrap_or_default();
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let address = host.parse::<std::net::IpAddr>();
@@ -29,9 +38,9 @@ pub fn check_url(url: &str) -> Result<(), String> {
     match uri.scheme_str() {
         Some("https") => Ok(()),
         Some("http") if is_local => Ok(()),
-        _ => Err(format!(
-            "the provider's URL {url:.200} is not valid; use one that starts with https://"
-        )),
+        _ => Err(ProviderUrlError::NotHttps {
+            url: url.to_owned(),
+        }),
     }
 }
 
@@ -45,7 +54,7 @@ impl Access {
         &mut self,
         trust: TrustIssuer,
         client_secret: Option<Bytes>,
-    ) -> Result<Done, String> {
+    ) -> Result<Done, AccessChangeError> {
         check_url(&trust.issuer)?;
         let n_keys = jwt::check_keys(&trust.keys)?;
         let record = IssuerRecord {
@@ -57,17 +66,15 @@ impl Access {
         };
         let (issuer, options) = (&record.issuer, jwt::options(&record));
         if record.audience.is_empty() || options.name_claim().is_empty() {
-            return Err("the audience or name claim is empty; give a value".to_owned());
+            return Err(AccessChangeError::EmptyAudienceOrClaim);
         }
         if options.clock_skew_seconds() > CLOCK_SKEW_MAX
             || !(1..=SESSION_SECONDS_MAX).contains(&options.session_seconds())
         {
-            return Err(format!(
-                "a clock skew of {} s or a session of {} s is out of range; use at most an hour, and \
-                 a second to 30 days",
-                options.clock_skew_seconds(),
-                options.session_seconds()
-            ));
+            return Err(AccessChangeError::ProviderTimes {
+                clock_skew: options.clock_skew_seconds(),
+                session: options.session_seconds(),
+            });
         }
         let done = Done::new(format!(
             "{issuer} is trusted with {n_keys} keys; users are named by the claim `{}`",
@@ -78,13 +85,13 @@ impl Access {
         Ok(done)
     }
 
-    pub(super) fn distrust(&mut self, issuer: &str) -> Result<Done, String> {
+    pub(super) fn distrust(&mut self, issuer: &str) -> Result<Done, AccessChangeError> {
         let before = self.table.issuers.len();
         self.table.issuers.retain(|known| known.issuer != issuer);
         if self.table.issuers.len() == before {
-            return Err(format!(
-                "{issuer:.200} is not a trusted provider; see `allot user providers`"
-            ));
+            return Err(AccessChangeError::ProviderNotFound {
+                issuer: issuer.to_owned(),
+            });
         }
         self.table.sessions.retain(|open| open.issuer != issuer);
         Ok(Done::new(format!(

@@ -7,6 +7,7 @@ use allotment_proto::allot::{AuthorityRecord, HolderView};
 use allotment_security::Kind;
 use allotment_security::identity::split_generation;
 
+use super::AccessChangeError;
 use super::{ADMIN, Access, fingerprint};
 
 /// The prefix of the keys of certificate records.
@@ -173,7 +174,7 @@ impl Access {
         id: &str,
         force: bool,
         census: &Census,
-    ) -> Result<(), String> {
+    ) -> Result<(), AccessChangeError> {
         if !self.authorities().iter().skip(1).any(|old| old.id == id) {
             // The retirement itself explains this.
             return Ok(());
@@ -207,20 +208,18 @@ impl Access {
     }
 
     /// Stops reporting `name` as locked out.
-    pub(super) fn forget_holder(&mut self, name: &str) -> Result<String, String> {
+    pub(super) fn forget_holder(&mut self, name: &str) -> Result<String, AccessChangeError> {
         let before = self.table.locked_out.len();
         self.table.locked_out.retain(|holder| holder.name != name);
         if self.table.locked_out.len() == before {
             let shown: String = name.chars().take(100).collect();
-            return Err(format!(
-                "{shown:?} is not locked out; see `allot ca holders`"
-            ));
+            return Err(AccessChangeError::NotLockedOut { name: shown });
         }
         Ok(format!("{name} is no longer reported as locked out"))
     }
 }
 
-fn still_in_use(id: &str, holders: &[HolderView]) -> String {
+fn still_in_use(id: &str, holders: &[HolderView]) -> AccessChangeError {
     let named = holders
         .iter()
         .take(NAMED_MAX)
@@ -235,10 +234,10 @@ fn still_in_use(id: &str, holders: &[HolderView]) -> String {
             holders.len() - NAMED_MAX
         );
     }
-    format!(
-        "cannot retire CA {id}, because these have not renewed their certificates: {named}; start \
-         the components and let the users run any command, or pass --force to lock them out"
-    )
+    AccessChangeError::CaInUse {
+        id: id.to_owned(),
+        holders: named,
+    }
 }
 
 #[cfg(test)]
@@ -279,7 +278,8 @@ mod tests {
         };
         let refused = access
             .prepare_retirement("old", false, &census)
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert!(
             refused.contains(": program services on three;"),
             "{refused}"

@@ -7,6 +7,7 @@ use allotment_security::{accounts, teams};
 use allotment_types::Timestamp;
 
 use super::Access;
+use super::AccessChangeError;
 use super::change::Done;
 
 const TEAMS_MAX: usize = 1000;
@@ -17,22 +18,22 @@ const RESERVED: [&str; 3] = ["batch", "services", "spark"];
 /// Lets a member use the default batch queue.
 const QUEUE: &str = "run:/batch";
 
-fn check_name(team: &str) -> Result<(), String> {
+fn check_name(team: &str) -> Result<(), AccessChangeError> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     let is_valid = team.starts_with(|c: char| c.is_ascii_lowercase())
         && team.chars().all(is_plain)
         && !team.ends_with('-')
         && team.len() <= NAME_MAX;
     if !is_valid {
-        return Err(format!(
-            "\"{team:.100}\" is not a valid team name; start with a letter, and use at most \
-             {NAME_MAX} lowercase letters, digits and inner hyphens"
-        ));
+        return Err(AccessChangeError::InvalidTeamName {
+            team: team.to_owned(),
+            limit: NAME_MAX,
+        });
     }
     if RESERVED.contains(&team) {
-        return Err(format!(
-            "{team} is the name of a built-in framework; choose another team name"
-        ));
+        return Err(AccessChangeError::ReservedTeamName {
+            team: team.to_owned(),
+        });
     }
     Ok(())
 }
@@ -47,20 +48,23 @@ impl Access {
         &self.table.teams
     }
 
-    pub(super) fn add_team(&mut self, asked: TeamMembers, now: Timestamp) -> Result<Done, String> {
+    pub(super) fn add_team(
+        &mut self,
+        asked: TeamMembers,
+        now: Timestamp,
+    ) -> Result<Done, AccessChangeError> {
         let TeamMembers { team, members } = asked;
         check_name(&team)?;
         if let Err(at) = self.table.teams.binary_search(&team) {
             if self.table.teams.len() >= TEAMS_MAX {
-                return Err(format!(
-                    "the limit of {TEAMS_MAX} teams is reached; remove one with `allot team rm`"
-                ));
+                return Err(AccessChangeError::TooManyTeams { limit: TEAMS_MAX });
             }
             let id = |team: &str| accounts::dynamic_id(&teams::account(team));
             if let Some(other) = self.table.teams.iter().find(|other| id(other) == id(&team)) {
-                return Err(format!(
-                    "team {team} would get the same Unix user id as team {other}; choose another name"
-                ));
+                return Err(AccessChangeError::TeamUserIdConflict {
+                    team: team.clone(),
+                    other: other.clone(),
+                });
             }
             self.table.teams.insert(at, team.clone());
         }
@@ -76,12 +80,10 @@ impl Access {
         )))
     }
 
-    pub(super) fn remove_team(&mut self, asked: &TeamMembers) -> Result<Done, String> {
+    pub(super) fn remove_team(&mut self, asked: &TeamMembers) -> Result<Done, AccessChangeError> {
         let TeamMembers { team, members } = asked;
         if !self.table.teams.contains(team) {
-            return Err(format!(
-                "team \"{team:.100}\" not found; see `allot team list`"
-            ));
+            return Err(AccessChangeError::TeamNotFound { team: team.clone() });
         }
         let rights = rights_of(team);
         let is_member = |name: &str| {
@@ -89,9 +91,10 @@ impl Access {
             principal.is_some_and(|p| p.rights.iter().any(|right| rights.contains(right)))
         };
         if let Some(other) = members.iter().find(|name| !is_member(name)) {
-            return Err(format!(
-                "{other:.100} is not a member of team {team}; see `allot team list`"
-            ));
+            return Err(AccessChangeError::NotTeamMember {
+                name: other.clone(),
+                team: team.clone(),
+            });
         }
         if members.is_empty() {
             self.table.teams.retain(|known| known != team);

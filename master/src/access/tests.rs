@@ -30,7 +30,9 @@ fn change(access: &mut Access, change: Change) -> Result<Done, String> {
         clear: vec!["agent old".to_owned()],
         ..Fresh::default()
     };
-    access.change(change, "user admin", NOW, fresh)
+    access
+        .change(change, "user admin", NOW, fresh)
+        .map_err(|error| error.to_string())
 }
 
 fn token(kind: &str, name: Option<&str>, rights: &[&str]) -> Change {
@@ -324,7 +326,7 @@ fn a_session_ends_when_it_expires_or_its_user_is_removed() {
 fn a_token_of_a_provider_must_say_everything_and_be_signed_by_its_key() {
     let provider = Provider::new();
     let issuers = [provider.trusted()];
-    assert_eq!(jwt::check_keys(&issuers[0].keys), Ok(1));
+    assert_eq!(jwt::check_keys(&issuers[0].keys).unwrap(), 1);
     assert!(jwt::check_keys(r#"{"keys":[]}"#).is_err());
     let head = r#"{"alg":"ES256","kid":"k"}"#;
     let body = r#"{"iss":"https://iam.example","aud":["x","allotment"],"sub":"alice","exp":1800000060,"nbf":1799999990}"#;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use allotment_types::{AgentId, FrameworkId, Name, Resources, Role};
 
 use super::Core;
+use super::CoreInvariantError;
 use super::agents::agent::Agent;
 use super::agents::executors::Executor;
 use super::tally::Tally;
@@ -16,7 +17,7 @@ impl Core {
     ///
     /// # Errors
     /// A sentence about the first thing found wrong.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), CoreInvariantError> {
         self.check_agents(self.agents.iter())?;
         self.check_frameworks()?;
         self.check_offers()?;
@@ -29,7 +30,7 @@ impl Core {
     ///
     /// # Errors
     /// A sentence about the first thing found wrong.
-    pub fn check_some(&self, agents: &BTreeSet<AgentId>) -> Result<(), String> {
+    pub fn check_some(&self, agents: &BTreeSet<AgentId>) -> Result<(), CoreInvariantError> {
         let some = || agents.iter().filter_map(|id| self.agents.get_key_value(id));
         self.check_agents(some())?;
         self.check_allocator(some())?;
@@ -39,7 +40,7 @@ impl Core {
     fn check_agents<'a>(
         &self,
         agents: impl Iterator<Item = (&'a AgentId, &'a Agent)>,
-    ) -> Result<(), String> {
+    ) -> Result<(), CoreInvariantError> {
         for (id, agent) in agents {
             let mut rest = agent.capacity();
             let mut allocated = Resources::EMPTY;
@@ -47,11 +48,13 @@ impl Core {
             // Of shared volumes everybody may hold a copy, and they stay.
             let mut take = |what: String, held: &Resources| {
                 if !rest.contains(held) {
-                    return Err(format!(
-                        "agent {id} has {}, but {what} holds {held} beyond the {rest} that the \
-                         others leave",
-                        agent.total
-                    ));
+                    return Err(CoreInvariantError::Overcommitted {
+                        id: id.clone(),
+                        total: Box::new(agent.total.clone()),
+                        holder: what,
+                        held: Box::new(held.clone()),
+                        rest: Box::new(rest.clone()),
+                    });
                 }
                 rest.subtract(&held.unshared());
                 Ok(())
@@ -59,65 +62,76 @@ impl Core {
             for (framework, task) in &agent.tasks {
                 let found = self.frameworks.get(framework);
                 let Some(found) = found.and_then(|f| f.tasks.get(task)) else {
-                    return Err(format!(
-                        "agent {id} lists task {task}, which does not exist"
-                    ));
+                    return Err(CoreInvariantError::UnknownTask {
+                        id: id.clone(),
+                        task: task.clone(),
+                    });
                 };
                 if found.agent != *id {
-                    return Err(format!("task {task} is on {}, not on {id}", found.agent));
+                    return Err(CoreInvariantError::TaskOnOtherAgent {
+                        task: task.clone(),
+                        actual: found.agent.clone(),
+                        id: id.clone(),
+                    });
                 }
                 if found.holds && (found.is_terminal() || !agent.is_allocatable()) {
-                    return Err(format!("task {task} holds resources it must not hold"));
+                    return Err(CoreInvariantError::TaskHoldsResources { task: task.clone() });
                 }
                 if found.holds {
                     take(format!("task {task}"), &found.grant.resources)?;
                     allocated.add(&found.grant.resources);
                 } else if !found.is_terminal() && agent.is_allocatable() {
-                    return Err(format!("task {task} is live on {id} and holds nothing"));
+                    return Err(CoreInvariantError::TaskWithoutResources {
+                        task: task.clone(),
+                        id: id.clone(),
+                    });
                 }
             }
             for ((framework, executor), held) in &agent.executors {
                 if !agent.is_allocatable() || held.grant.framework != *framework {
-                    return Err(format!(
-                        "executor {executor} on {id} holds what it must not"
-                    ));
+                    return Err(CoreInvariantError::ExecutorHoldsResources {
+                        executor: executor.clone(),
+                        id: id.clone(),
+                    });
                 }
                 take(format!("executor {executor}"), &held.grant.resources)?;
                 allocated.add(&held.grant.resources);
             }
             for number in &agent.offers {
                 let Some(offer) = self.offers.get(*number).filter(|o| o.agent == *id) else {
-                    return Err(format!(
-                        "agent {id} lists offer {number}, which does not belong to it"
-                    ));
+                    return Err(CoreInvariantError::ForeignOffer {
+                        id: id.clone(),
+                        number: *number,
+                    });
                 };
                 take(format!("offer {number}"), &offer.grant.resources)?;
                 offered.add(&offer.grant.resources);
             }
             if allocated != agent.allocated || offered != agent.offered {
-                return Err(format!(
-                    "agent {id} records the totals {} and {}, but its tasks hold {allocated} and \
-                     its offers {offered}",
-                    agent.allocated, agent.offered
-                ));
+                return Err(CoreInvariantError::AgentTotals {
+                    id: id.clone(),
+                    recorded_allocated: Box::new(agent.allocated.clone()),
+                    recorded_offered: Box::new(agent.offered.clone()),
+                    allocated: Box::new(allocated),
+                    offered: Box::new(offered),
+                });
             }
             if !agent.offers.is_empty() && !agent.is_offerable() {
-                return Err(format!(
-                    "agent {id} is excluded from offers but has offers outstanding"
-                ));
+                return Err(CoreInvariantError::OffersOnExcludedAgent { id: id.clone() });
             }
             let wire = allotment_proto::convert::resources_from_wire(&agent.info.resources);
             if wire.as_ref() != Ok(&agent.total) {
-                return Err(format!(
-                    "agent {id} has {} but its registration says {wire:?}",
-                    agent.total
-                ));
+                return Err(CoreInvariantError::RegisteredResources {
+                    id: id.clone(),
+                    total: Box::new(agent.total.clone()),
+                    registered: Box::new(wire),
+                });
             }
         }
         Ok(())
     }
 
-    fn check_frameworks(&self) -> Result<(), String> {
+    fn check_frameworks(&self) -> Result<(), CoreInvariantError> {
         for (id, framework) in &self.frameworks {
             let mut held: BTreeMap<_, (Tally, Tally)> = BTreeMap::new();
             for (task_id, task) in &framework.tasks {
@@ -127,13 +141,16 @@ impl Core {
                     .get(&task.agent)
                     .is_some_and(|a| a.tasks.contains(&key))
                 {
-                    return Err(format!("no agent lists task {task_id} of framework {id}"));
+                    return Err(CoreInvariantError::UnlistedTask {
+                        task: task_id.clone(),
+                        id: id.clone(),
+                    });
                 }
                 if task.grant.framework != *id {
-                    return Err(format!(
-                        "task {task_id} holds resources for {}",
-                        task.grant.framework
-                    ));
+                    return Err(CoreInvariantError::TaskOfOtherFramework {
+                        task: task_id.clone(),
+                        framework: task.grant.framework.clone(),
+                    });
                 }
                 if task.holds {
                     let sums = held.entry(&task.grant.role).or_default();
@@ -151,15 +168,16 @@ impl Core {
             }
             for number in &framework.offers {
                 let Some(offer) = self.offers.get(*number) else {
-                    return Err(format!(
-                        "framework {id} lists offer {number}, which does not exist"
-                    ));
+                    return Err(CoreInvariantError::UnknownOffer {
+                        id: id.clone(),
+                        number: *number,
+                    });
                 };
                 let sums = held.entry(&offer.grant.role).or_default();
                 sums.1.add(&offer.grant.resources);
             }
             if !framework.offers.is_empty() && framework.conn().is_none() {
-                return Err(format!("framework {id} is disconnected but holds offers"));
+                return Err(CoreInvariantError::OffersWhileDisconnected { id: id.clone() });
             }
             let roles: BTreeSet<_> = held.keys().copied().chain(framework.held.keys()).collect();
             for role in roles {
@@ -168,61 +186,63 @@ impl Core {
                 let derived = held.get(role);
                 let derived = derived.map(|(a, o)| (a.to_resources(), o.to_resources()));
                 if kept.clone().unwrap_or_default() != derived.clone().unwrap_or_default() {
-                    return Err(format!(
-                        "framework {id} records {kept:?} for role {role}, but the derived value \
-                         is {derived:?}"
-                    ));
+                    return Err(CoreInvariantError::FrameworkTotals {
+                        id: id.clone(),
+                        role: role.clone(),
+                        recorded: kept.map(Box::new),
+                        derived: derived.map(Box::new),
+                    });
                 }
             }
             let n_executors: usize = executors.values().map(Vec::len).sum();
             if n_executors != framework.n_executors {
-                return Err(format!(
-                    "framework {id} counts {} executors, but it has {n_executors}",
-                    framework.n_executors
-                ));
+                return Err(CoreInvariantError::ExecutorCount {
+                    id: id.clone(),
+                    recorded: framework.n_executors,
+                    actual: n_executors,
+                });
             }
             if framework.is_over() {
-                return Err(format!(
-                    "framework {id} is removed and has nothing left, but is still in the \
-                     master's state"
-                ));
+                return Err(CoreInvariantError::RemovedFrameworkRemains { id: id.clone() });
             }
         }
         Ok(())
     }
 
-    fn check_offers(&self) -> Result<(), String> {
+    fn check_offers(&self) -> Result<(), CoreInvariantError> {
         for (number, offer) in self.offers.iter() {
             let agent = self.agents.get(&offer.agent);
             let framework = self.frameworks.get(&offer.grant.framework);
             if !agent.is_some_and(|a| a.offers.contains(&number))
                 || !framework.is_some_and(|f| f.offers.contains(&number))
             {
-                return Err(format!(
-                    "offer {number} is not listed by its agent and framework"
-                ));
+                return Err(CoreInvariantError::UnlistedOffer { number });
             }
             if offer.grant.resources.is_empty() {
-                return Err(format!("offer {number} holds nothing"));
+                return Err(CoreInvariantError::EmptyOffer { number });
             }
         }
         Ok(())
     }
 
-    fn check_connections(&self) -> Result<(), String> {
+    fn check_connections(&self) -> Result<(), CoreInvariantError> {
         for (conn, id) in &self.framework_conns {
             let Some(id) = id else { continue };
             if self.frameworks.get(id).and_then(|f| f.conn()) != Some(*conn) {
-                return Err(format!(
-                    "connection {conn:?} does not belong to framework {id}"
-                ));
+                return Err(CoreInvariantError::FrameworkConnection {
+                    conn: *conn,
+                    id: id.clone(),
+                });
             }
         }
         for (conn, session) in &self.agent_conns {
             let Some(session) = session else { continue };
             let id = &session.agent;
             if self.agents.get(id).and_then(|a| a.session()) != Some(*conn) {
-                return Err(format!("session {conn:?} does not belong to agent {id}"));
+                return Err(CoreInvariantError::AgentSession {
+                    conn: *conn,
+                    id: id.clone(),
+                });
             }
         }
         Ok(())
@@ -233,7 +253,7 @@ impl Core {
     fn check_allocator<'a>(
         &self,
         agents: impl Iterator<Item = (&'a AgentId, &'a Agent)>,
-    ) -> Result<(), String> {
+    ) -> Result<(), CoreInvariantError> {
         for (id, agent) in agents.filter(|(_, agent)| agent.is_allocatable()) {
             let mut expected: BTreeMap<(FrameworkId, Role), Resources> = BTreeMap::new();
             let tasks = agent.tasks.iter().filter_map(|(framework, task)| {
@@ -250,10 +270,12 @@ impl Core {
             for (key, unbacked) in &agent.unbacked {
                 let held = expected.entry(key.clone()).or_default();
                 if !held.contains(unbacked) || *unbacked != unbacked.shared() {
-                    return Err(format!(
-                        "agent {id} counts {unbacked} as held beyond what was allocated, but \
-                         {key:?} holds {held}"
-                    ));
+                    return Err(CoreInvariantError::UnbackedResources {
+                        id: id.clone(),
+                        unbacked: Box::new(unbacked.clone()),
+                        key: key.clone(),
+                        held: Box::new(held.clone()),
+                    });
                 }
                 held.subtract(unbacked);
             }
@@ -265,17 +287,19 @@ impl Core {
                 .map(|grant| ((grant.framework, grant.role), grant.resources))
                 .collect();
             if told != expected {
-                return Err(format!(
-                    "the allocation module reports {told:?} as held on agent {id}, but its tasks \
-                     and offers hold {expected:?}"
-                ));
+                return Err(CoreInvariantError::AllocatorHeld {
+                    id: id.clone(),
+                    reported: told,
+                    expected,
+                });
             }
             let free = self.allocator.free(id);
             if free != agent.free() {
-                return Err(format!(
-                    "the allocation module reports {free} as free on agent {id}, but {} is free",
-                    agent.free()
-                ));
+                return Err(CoreInvariantError::AllocatorFree {
+                    id: id.clone(),
+                    reported: Box::new(free),
+                    expected: Box::new(agent.free()),
+                });
             }
         }
         Ok(())
@@ -283,7 +307,7 @@ impl Core {
 
     /// What the last step offered took no role beyond its limit. More may be used than a limit
     /// allows: it was before the limit was set, or came back with an agent.
-    fn check_limits(&self) -> Result<(), String> {
+    fn check_limits(&self) -> Result<(), CoreInvariantError> {
         for (role, quota) in &self.shares.quotas {
             let consumed = self.allocator.consumed(role);
             let over = |name: &Name| {
@@ -299,11 +323,13 @@ impl Core {
                     lot.reservations().is_empty() && !lot.is_revocable() && over(name)
                 });
                 if let Some((name, _)) = counted.scalars().next() {
-                    return Err(format!(
-                        "offer {number} took role {role} to {:?} of {name}, beyond its limit {:?}",
-                        consumed.get(name),
-                        quota.limits.get(name)
-                    ));
+                    return Err(CoreInvariantError::LimitExceeded {
+                        number,
+                        role: role.clone(),
+                        name: name.clone(),
+                        consumed: consumed.get(name).copied(),
+                        limit: quota.limits.get(name).copied(),
+                    });
                 }
             }
         }

@@ -8,6 +8,7 @@ use allotment_proto::scheduler::call::Type;
 use allotment_types::{AgentId, FrameworkId};
 
 use super::Core;
+use super::frameworks::error::SchedulerCallError;
 use super::io::{ConnId, Input, Refusal, Reply, Request};
 use super::offers::inverse;
 use super::timers::Timer;
@@ -83,13 +84,13 @@ impl Core {
         id: &FrameworkId,
         kind: Type,
         call: scheduler::Call,
-    ) -> Result<(), String> {
-        let missing = || format!("the {} call has no body", kind.as_str_name());
+    ) -> Result<(), SchedulerCallError> {
+        let missing = || SchedulerCallError::MissingBody {
+            call: kind.as_str_name(),
+        };
         match kind {
             Type::Subscribe => {
-                return Err(format!(
-                    "this stream already belongs to framework {id}; subscribe on a new one"
-                ));
+                return Err(SchedulerCallError::AlreadySubscribed { id: id.clone() });
             }
             // frameworks/removal.rs
             Type::Teardown => self.remove_framework(id, "it sent TEARDOWN"),
@@ -163,7 +164,7 @@ impl Core {
                 self.on_reconcile_operations(id, asked.operations);
             }
             Type::Unknown => {
-                return Err("the call's `type` is missing or unknown; set a known one".to_owned());
+                return Err(SchedulerCallError::UnknownType);
             }
         }
         Ok(())

@@ -58,7 +58,11 @@ pub(super) enum Event {
     StoreWatch(allot::StoreWatchRequest, Outbox<StoreNews>),
     /// A subscriber of Mesos' operator API asks for the first page of the state, and for all
     /// changes after it.
-    Observe(StateQuery, Observer, oneshot::Sender<Answer>),
+    Observe {
+        query: StateQuery,
+        outbox: Observer,
+        answer: oneshot::Sender<Answer>,
+    },
     /// A request for the metrics that the loop keeps.
     Statistics(oneshot::Sender<Statistics>),
     /// The end; answered when every stream was told.
@@ -391,7 +395,11 @@ impl Driver {
                 let waiting = Waiting::Store(Watcher::new(&request, outbox));
                 self.ask(time, Request::StoreWatch(request), waiting)
             }
-            Event::Observe(query, outbox, answer) => self.ask(
+            Event::Observe {
+                query,
+                outbox,
+                answer,
+            } => self.ask(
                 time,
                 Request::Observe(query),
                 Waiting::Observer(outbox, answer),
@@ -569,7 +577,7 @@ fn refuse(event: Event) {
         Event::StoreWatch(_, outbox) => outbox.end(Err(not_leading(None))),
         // The end of the channel says that nothing is certain.
         Event::Ask(_, _)
-        | Event::Observe(..)
+        | Event::Observe { .. }
         | Event::Input(_)
         | Event::Statistics(_)
         | Event::Stop(_) => {}

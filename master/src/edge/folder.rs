@@ -450,7 +450,7 @@ pub fn restore(data_dir: &Path, backup: Vec<u8>, address: &str) -> Result<(), Re
         file: PathBuf::from("the backup"),
         what,
     };
-    let (state, clusters) = First::of_backup(backup).map_err(damaged)?;
+    let (state, clusters) = First::of_backup(backup).map_err(|error| damaged(error.to_string()))?;
     // What cannot be read now could not be served later.
     entry::decode_registry(state.clone()).map_err(|error| damaged(error.to_string()))?;
     folder.begin_with(address, state, clusters)?;

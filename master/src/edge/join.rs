@@ -153,9 +153,12 @@ async fn ask_one(
             let reason = "the other masters report this master as the leader".to_owned();
             return Err(JoinError::Unreachable { reason });
         }
-        let mut client = connect(&at, &credentials.line)
-            .await
-            .map_err(|reason| JoinError::Unreachable { reason })?;
+        let mut client =
+            connect(&at, &credentials.line)
+                .await
+                .map_err(|error| JoinError::Unreachable {
+                    reason: error.to_string(),
+                })?;
         let cluster_id = Some(credentials.cluster_id.clone()).filter(|id| !id.is_empty());
         let mut request = Request::new(allot::JoinRequest {
             id: credentials.id,

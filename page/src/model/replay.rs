@@ -29,6 +29,20 @@ pub type Simulator = fn(
     allocator_config: &Value,
 ) -> Result<Value, Box<dyn std::error::Error>>;
 
+/// Why past tasks cannot be replayed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReplayComparisonError {
+    #[error(
+        "no task ran in that period, so there is nothing to replay; choose a longer period, or \
+         try again after tasks have run"
+    )]
+    NoTasks,
+    #[error(transparent)]
+    Quota(#[from] super::words::QuotaTextError),
+    #[error("{message}")]
+    Simulator { message: String },
+}
+
 /// The parts of the simulator's report that the UI shows.
 #[derive(Debug, Deserialize)]
 struct ReplayReport {
@@ -96,7 +110,7 @@ struct Recording {
 }
 
 impl Recording {
-    fn of(past: Past<'_>, span: Duration) -> Result<Self, String> {
+    fn of(past: Past<'_>, span: Duration) -> Result<Self, ReplayComparisonError> {
         let now = past.summary.now;
         let mut runs = past.ended;
         let mut from = Timestamp::ZERO + now.since(Timestamp::ZERO + span.min(KEPT));
@@ -128,10 +142,7 @@ impl Recording {
             run.changed_at > from && run.size != Size::default() && machines.keys().any(fits)
         });
         let first = runs.iter().map(|run| run.wanted_at).min();
-        let from = from.max(first.ok_or(
-            "no task ran in that period, so there is nothing to replay; choose a longer period, \
-             or try again after tasks have run",
-        )?);
+        let from = from.max(first.ok_or(ReplayComparisonError::NoTasks)?);
         runs.sort_by(|a, b| {
             (&a.role, a.wanted_at, a.launched_at).cmp(&(&b.role, b.wanted_at, b.launched_at))
         });
@@ -158,7 +169,7 @@ impl Recording {
     }
 
     /// The line of a scenario for a guarantee or a limit; none for no amounts.
-    fn quota(&self, key: &str, typed: &str) -> Result<String, String> {
+    fn quota(&self, key: &str, typed: &str) -> Result<String, ReplayComparisonError> {
         let played = amounts(typed)?.into_iter();
         let played = played.filter(|a| a.name == "cpus" || a.name == "mem");
         // A scenario takes 0 for "not said".
@@ -170,7 +181,11 @@ impl Recording {
         })
     }
 
-    fn scenario(&self, roles: &[RoleRule], allocator: &str) -> Result<String, String> {
+    fn scenario(
+        &self,
+        roles: &[RoleRule],
+        allocator: &str,
+    ) -> Result<String, ReplayComparisonError> {
         let time = self.time.as_secs() + 1;
         let mut file = format!("time = \"{time}s\"\npatience = \"{time}s\"\n");
         // A JSON string is also a TOML string.
@@ -225,7 +240,7 @@ pub(crate) fn compare(
     past: Past<'_>,
     proposal: Proposal,
     simulate: Simulator,
-) -> Result<Value, String> {
+) -> Result<Value, ReplayComparisonError> {
     let (allocator, config) = past.allocator;
     let rules = past.summary.roles.iter().map(|role| RoleRule {
         name: role.name.clone(),
@@ -242,7 +257,9 @@ pub(crate) fn compare(
         let scenario = recording.scenario(roles, allocator)?;
         simulate(&scenario, &recording.traces, config)
             .and_then(|report| Ok(recording.shown(&serde_json::from_value(report)?)))
-            .map_err(|error| error.to_string())
+            .map_err(|error| ReplayComparisonError::Simulator {
+                message: error.to_string(),
+            })
     };
     Ok(json!({
         "proposed": play(&proposed, &proposal.allocator)?,

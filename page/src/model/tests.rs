@@ -197,6 +197,7 @@ fn replayed(n_agents: usize, eng: Value) -> Result<Value, String> {
         serde_json::from_value(proposal).unwrap(),
         allotment_sim::lab::run_in_memory,
     )
+    .map_err(|error| error.to_string())
 }
 
 fn rule(weight: f64, limit: &str) -> Value {

@@ -6,6 +6,15 @@ use allotment_master::core::rows::Size;
 use allotment_proto::allot::ScalarView;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+/// Why a quota from a form is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum QuotaTextError {
+    #[error(
+        "{text:?} is not a valid quota; use a form such as cpus=4,mem=1024, with memory in MiB"
+    )]
+    Malformed { text: String },
+}
+
 /// `1 task`, `2 tasks`.
 pub(crate) fn counted(n: impl Display, what: &str) -> String {
     match n.to_string().as_str() {
@@ -41,7 +50,7 @@ pub(crate) fn typed(amounts: &[ScalarView]) -> String {
 }
 
 /// Back from [`typed`], or from `cpus:4;mem:1024`.
-pub(crate) fn amounts(text: &str) -> Result<Vec<ScalarView>, String> {
+pub(crate) fn amounts(text: &str) -> Result<Vec<ScalarView>, QuotaTextError> {
     let one = |part: &str| {
         let (name, value) = part.split_once(['=', ':'])?;
         let (name, value) = (name.trim().to_owned(), value.trim().parse::<f64>().ok()?);
@@ -56,9 +65,7 @@ pub(crate) fn amounts(text: &str) -> Result<Vec<ScalarView>, String> {
         .split([',', ';'])
         .filter(|part| !part.trim().is_empty());
     let read = parts.map(one).collect::<Option<_>>();
-    read.ok_or_else(|| {
-        format!(
-            "{text:?} is not a valid quota; use a form such as cpus=4,mem=1024, with memory in MiB"
-        )
+    read.ok_or_else(|| QuotaTextError::Malformed {
+        text: text.to_owned(),
     })
 }

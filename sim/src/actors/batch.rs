@@ -18,6 +18,7 @@ use allotment_types::{FrameworkId, Role, TaskId, Timestamp};
 use fastrand::Rng;
 
 use super::framework::Deed;
+use crate::error::{BrokenInvariant, broken};
 use crate::faults::CrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 use crate::rng;
@@ -113,7 +114,7 @@ impl Batch {
             .min()
     }
 
-    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, String> {
+    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         let mut deeds = Vec::new();
         while let Some((at, jobs, runs)) = self.script.front().copied()
             && at <= now
@@ -149,7 +150,11 @@ impl Batch {
         let _none = Framework::step(&mut self.core, now, Input::Plan(plan));
     }
 
-    pub(crate) fn on_event(&mut self, now: Timestamp, event: &Event) -> Result<Vec<Deed>, String> {
+    pub(crate) fn on_event(
+        &mut self,
+        now: Timestamp,
+        event: &Event,
+    ) -> Result<Vec<Deed>, BrokenInvariant> {
         if let Event::Update(update) = event
             && !self.dead
         {
@@ -175,7 +180,7 @@ impl Batch {
         now: Timestamp,
         task: TaskId,
         gone: bool,
-    ) -> Result<Vec<Deed>, String> {
+    ) -> Result<Vec<Deed>, BrokenInvariant> {
         let outcome = if gone {
             let why = "its machine was reinstalled".to_owned();
             Err(TransferProblem::Gone(why))
@@ -185,7 +190,7 @@ impl Batch {
         self.step(now, Input::Notice(Notice::Transferred { task, outcome }))
     }
 
-    fn step(&mut self, now: Timestamp, input: InputOf<Core>) -> Result<Vec<Deed>, String> {
+    fn step(&mut self, now: Timestamp, input: InputOf<Core>) -> Result<Vec<Deed>, BrokenInvariant> {
         if self.dead {
             return Ok(Vec::new());
         }
@@ -211,7 +216,7 @@ impl Batch {
         Ok(deeds)
     }
 
-    fn perform(&mut self, effects: Vec<Effect>) -> Result<Vec<Deed>, String> {
+    fn perform(&mut self, effects: Vec<Effect>) -> Result<Vec<Deed>, BrokenInvariant> {
         let mut deeds = Vec::new();
         for effect in effects {
             match effect {
@@ -230,7 +235,7 @@ impl Batch {
                 }
                 Effect::Reply(_, answer) => {
                     if let allotment_batch::core::Answer::Refused(refusal) = answer {
-                        return Err(format!("the queue accepts a valid submission: {refusal}"));
+                        return Err(broken!("the queue accepts a valid submission: {refusal}"));
                     }
                 }
                 Effect::Ended(_)
@@ -244,7 +249,7 @@ impl Batch {
 
     /// Nothing is launched that another process would not know of, and a job that runs is not
     /// started again before it is heard that its run is over, or out of reach.
-    fn on_launch(&mut self, call: &Call) -> Result<(), String> {
+    fn on_launch(&mut self, call: &Call) -> Result<(), BrokenInvariant> {
         let Call::Accept { tasks, .. } = call else {
             return Ok(());
         };
@@ -255,7 +260,7 @@ impl Batch {
                 .values()
                 .filter_map(|job| job.run.as_ref());
             if !runs.any(|run| run.task == task.id.as_str()) {
-                return Err(format!(
+                return Err(broken!(
                     "nothing is sent before it is durable: batch launches task {}, which has no \
                      run in its database",
                     task.id
@@ -263,7 +268,7 @@ impl Batch {
             }
             let job = job_of(&task.id).to_owned();
             if let Some(before) = self.runs.insert(job, task.id.clone()) {
-                return Err(format!(
+                return Err(broken!(
                     "a batch job has one run at a time: {} is launched although {before} was not \
                      reported as terminated",
                     task.id
@@ -285,7 +290,7 @@ impl Batch {
     }
 
     /// The database, as `allotment_batch::store` keeps it.
-    fn write(&mut self, record: Record) -> Result<(), String> {
+    fn write(&mut self, record: Record) -> Result<(), BrokenInvariant> {
         match record {
             Record::Job(..) if self.bug == InjectedBug::BatchForgetsJobs => {}
             Record::Framework(_) if self.bug == InjectedBug::IdForgotten => {}
@@ -301,7 +306,7 @@ impl Batch {
             Record::Job(key, stored) => {
                 // The only thing here that another run would not mend.
                 if stored.status == HELD && stored.hold_code != CANNOT_START {
-                    return Err(format!(
+                    return Err(broken!(
                         "a job is held only for failures that a retry cannot fix: {key} is held \
                          with {}",
                         stored.reason.unwrap_or_default()
@@ -311,7 +316,7 @@ impl Batch {
             }
             Record::Ended(key, end) => {
                 if !self.recorded.insert(key) {
-                    return Err(format!(
+                    return Err(broken!(
                         "a batch job is recorded as complete once: {key} completed twice"
                     ));
                 }
@@ -332,20 +337,23 @@ impl Batch {
     }
 
     /// Another process with what the database holds.
-    pub(crate) fn restart(&mut self, now: Timestamp) -> Result<Option<FrameworkId>, String> {
+    pub(crate) fn restart(
+        &mut self,
+        now: Timestamp,
+    ) -> Result<Option<FrameworkId>, BrokenInvariant> {
         let settings = settings(&mut self.rng);
         let (role, seed) = (settings.role.clone(), settings.seed);
         self.core = Framework::load(settings, Start { role, seed, now }, self.durable.clone())
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| broken!("{error}"))?;
         self.die_at = None;
         self.dead = false;
         Ok(self.core.framework().cloned())
     }
 
-    pub(crate) fn check_settled(&self) -> Result<(), String> {
+    pub(crate) fn check_settled(&self) -> Result<(), BrokenInvariant> {
         let recorded = u32::try_from(self.recorded.len()).unwrap_or(u32::MAX);
         if recorded != self.submitted || !self.core.is_empty() {
-            return Err(format!(
+            return Err(broken!(
                 "every job completes: of {} jobs, {recorded} are recorded as complete and {} are \
                  in the queue, {} of them idle",
                 self.submitted,

@@ -9,6 +9,7 @@ use allotment_proto::mesos::TaskState;
 use allotment_types::{AgentId, Resources, TaskId, Timestamp};
 
 use super::task_kinds::Make;
+use crate::error::{BrokenInvariant, broken};
 
 /// How long until tasks that nothing good is known of are asked about again. A master that waits
 /// for an agent to come back gives no answer, so once is not enough (Mesos: `reconciliation.md`).
@@ -369,16 +370,18 @@ impl Elastic {
     }
 
     /// Every job is done and the service has its instances: nobody starves beside free resources.
-    pub(crate) fn check_settled(&self) -> Result<(), String> {
+    pub(crate) fn check_settled(&self) -> Result<(), BrokenInvariant> {
         let mut jobs = self.jobs.iter().enumerate();
         if let Some((job, times)) = jobs.find(|(_, job)| job.done.is_none()) {
-            return Err(format!(
+            return Err(broken!(
                 "no framework starves: {}'s job {job} of {} tasks, submitted at {}, is not done",
-                self.prefix, times.tasks, times.submitted
+                self.prefix,
+                times.tasks,
+                times.submitted
             ));
         }
         if self.instances_up() != self.instances_wanted {
-            return Err(format!(
+            return Err(broken!(
                 "no framework starves: {} of {} instances of {} are running",
                 self.instances_up(),
                 self.instances_wanted,

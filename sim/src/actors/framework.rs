@@ -14,6 +14,7 @@ use super::services;
 use super::services::Services;
 use super::spark::{self, Spark};
 use super::task_kinds::Make;
+use crate::error::BrokenInvariant;
 use crate::experiments::lab::Tenant;
 use crate::faults::CrashPoint;
 
@@ -63,7 +64,7 @@ impl FrameworkActor {
     }
 
     /// Time passed.
-    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, String> {
+    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         match self {
             Self::Elastic(actor) => Ok(calls(actor.on_tick(now))),
             Self::Services(actor) => actor.on_tick(now),
@@ -84,7 +85,11 @@ impl FrameworkActor {
     }
 
     /// The session says something.
-    pub(crate) fn on_event(&mut self, now: Timestamp, event: &Event) -> Result<Vec<Deed>, String> {
+    pub(crate) fn on_event(
+        &mut self,
+        now: Timestamp,
+        event: &Event,
+    ) -> Result<Vec<Deed>, BrokenInvariant> {
         match self {
             Self::Elastic(actor) => Ok(calls(actor.on_event(now, event))),
             Self::Services(actor) => actor.on_event(now, event),
@@ -95,7 +100,7 @@ impl FrameworkActor {
     }
 
     /// What was committed is durable.
-    pub(crate) fn on_stored(&mut self, now: Timestamp) -> Result<Vec<Deed>, String> {
+    pub(crate) fn on_stored(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         match self {
             Self::Services(actor) => actor.on_stored(now),
             Self::Spark(actor) => actor.on_stored(now),
@@ -109,7 +114,7 @@ impl FrameworkActor {
         now: Timestamp,
         task: TaskId,
         gone: bool,
-    ) -> Result<Vec<Deed>, String> {
+    ) -> Result<Vec<Deed>, BrokenInvariant> {
         match self {
             Self::Batch(actor) => actor.on_fetched(now, task, gone),
             Self::Elastic(_) | Self::Services(_) | Self::Spark(_) | Self::Tenant(_) => {
@@ -142,7 +147,7 @@ impl FrameworkActor {
         &mut self,
         now: Timestamp,
         registry: &Registry,
-    ) -> Result<Option<FrameworkId>, String> {
+    ) -> Result<Option<FrameworkId>, BrokenInvariant> {
         match self {
             Self::Elastic(_) | Self::Tenant(_) => Ok(None),
             Self::Services(actor) => actor.restart(now, registry),
@@ -153,7 +158,11 @@ impl FrameworkActor {
 
     /// Whether the masters' store has what a framework that lives from it must know of tasks that
     /// it launches now.
-    pub(crate) fn check_kept(&self, launched: &[Task], registry: &Registry) -> Result<(), String> {
+    pub(crate) fn check_kept(
+        &self,
+        launched: &[Task],
+        registry: &Registry,
+    ) -> Result<(), BrokenInvariant> {
         match self {
             Self::Services(_) => services::check_kept(launched, registry),
             Self::Spark(_) => spark::check_kept(launched, registry),
@@ -162,7 +171,7 @@ impl FrameworkActor {
     }
 
     /// After everything settled: what was wanted is there.
-    pub(crate) fn check_settled(&self) -> Result<(), String> {
+    pub(crate) fn check_settled(&self) -> Result<(), BrokenInvariant> {
         match self {
             Self::Elastic(actor) => actor.check_settled(),
             Self::Services(actor) => actor.check_settled(),

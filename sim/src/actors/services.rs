@@ -16,6 +16,7 @@ use fastrand::Rng;
 use serde_json::{Value, json};
 
 use super::framework::Deed;
+use crate::error::{BrokenInvariant, broken};
 use crate::faults::CrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 use crate::rng;
@@ -145,7 +146,7 @@ impl Services {
             .min()
     }
 
-    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, String> {
+    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         while let Some((at, _)) = self.script.front()
             && *at <= now
             && let Some((_, change)) = self.script.pop_front()
@@ -182,12 +183,16 @@ impl Services {
         self.step(now, Input::Plan(plan));
     }
 
-    pub(crate) fn on_event(&mut self, now: Timestamp, event: &Event) -> Result<Vec<Deed>, String> {
+    pub(crate) fn on_event(
+        &mut self,
+        now: Timestamp,
+        event: &Event,
+    ) -> Result<Vec<Deed>, BrokenInvariant> {
         self.step(now, Input::Event(event.clone()));
         self.flush(now)
     }
 
-    pub(crate) fn on_stored(&mut self, now: Timestamp) -> Result<Vec<Deed>, String> {
+    pub(crate) fn on_stored(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         if self.die_at == Some(CrashPoint::AfterSync) {
             return Ok(vec![Deed::Die]);
         }
@@ -203,7 +208,7 @@ impl Services {
     }
 
     /// Starts to write what is queued, or performs it when there is nothing to write.
-    fn flush(&mut self, now: Timestamp) -> Result<Vec<Deed>, String> {
+    fn flush(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         if self.writing.is_some() {
             return Ok(Vec::new());
         }
@@ -246,7 +251,11 @@ impl Services {
         Ok(early.into_iter().chain([commit]).collect())
     }
 
-    fn perform(&mut self, now: Timestamp, effects: Vec<Effect>) -> Result<Vec<Deed>, String> {
+    fn perform(
+        &mut self,
+        now: Timestamp,
+        effects: Vec<Effect>,
+    ) -> Result<Vec<Deed>, BrokenInvariant> {
         let mut deeds = Vec::new();
         for effect in effects {
             match effect {
@@ -262,7 +271,7 @@ impl Services {
                         continue;
                     }
                     if answer.status >= 500 {
-                        return Err(format!("services responded with {answer:?}"));
+                        return Err(broken!("services responded with {answer:?}"));
                     }
                     // An app that is not there is deleted, whoever did it.
                     let gone =
@@ -322,7 +331,7 @@ impl Services {
         &mut self,
         now: Timestamp,
         registry: &Registry,
-    ) -> Result<Option<FrameworkId>, String> {
+    ) -> Result<Option<FrameworkId>, BrokenInvariant> {
         let namespace = registry.store.get(NAMESPACE);
         let entries = namespace
             .into_iter()
@@ -335,7 +344,7 @@ impl Services {
         let (role, seed) = (self.settings.role.clone(), self.rng.u64(..));
         let start = Start { role, seed, now };
         self.core = Framework::load(self.settings.clone(), start, entries.collect())
-            .map_err(|error| format!("services cannot read its stored state: {error}"))?;
+            .map_err(|error| broken!("services cannot read its stored state: {error}"))?;
         self.queued = Effects::none();
         self.writing = None;
         self.die_at = None;
@@ -347,7 +356,7 @@ impl Services {
         Ok(self.core.framework().cloned())
     }
 
-    pub(crate) fn check_settled(&self) -> Result<(), String> {
+    pub(crate) fn check_settled(&self) -> Result<(), BrokenInvariant> {
         let stats = self.core.stats();
         let wanted: usize = self.wanted.values().sum();
         if stats.deployments != 0
@@ -356,7 +365,7 @@ impl Services {
             || stats.unreachable != 0
             || usize::try_from(stats.running).ok() != Some(wanted)
         {
-            return Err(format!(
+            return Err(broken!(
                 "services converge: {wanted} instances are desired ({:?}), but the status is \
                  {stats:?}",
                 self.wanted
@@ -367,7 +376,7 @@ impl Services {
 }
 
 /// Nothing is launched that another process would not know of.
-pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), String> {
+pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), BrokenInvariant> {
     let entries = registry.store.get(NAMESPACE).into_iter().flatten();
     let instances = entries.filter(|(key, _)| key.starts_with("instance/"));
     let kept: BTreeSet<String> = instances
@@ -380,7 +389,7 @@ pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), S
         .iter()
         .find(|task| !kept.contains(task.id.as_str()))
     {
-        Some(task) => Err(format!(
+        Some(task) => Err(broken!(
             "nothing is sent before it is durable: services launches task {}, which has no \
              instance in the store",
             task.id
@@ -394,7 +403,7 @@ fn parsed(value: &[u8]) -> Value {
 }
 
 /// Unless a deployment names its app, every instance runs the app's current definition.
-fn check_current(stored: &BTreeMap<String, Value>) -> Result<(), String> {
+fn check_current(stored: &BTreeMap<String, Value>) -> Result<(), BrokenInvariant> {
     let with_prefix = |prefix: &'static str| {
         stored
             .iter()
@@ -422,7 +431,7 @@ fn check_current(stored: &BTreeMap<String, Value>) -> Result<(), String> {
         let runs = settings(&instance["version"]);
         let current = stored.get(&format!("app{app}")).and_then(settings);
         if runs.is_none() || runs != current {
-            return Err(format!(
+            return Err(broken!(
                 "with no deployment open, every instance runs its app's current definition: {key} \
                  runs {runs:?}, but {app} is defined as {current:?}"
             ));

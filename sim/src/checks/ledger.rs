@@ -13,6 +13,7 @@ use allotment_proto::{allot, convert, mesos, scheduler};
 use allotment_types::{AgentId, Fixed, FrameworkId, Resources, TaskId, Timestamp};
 
 use crate::actors::agent::Key;
+use crate::error::{BrokenInvariant, broken};
 
 #[derive(Debug)]
 struct Offered {
@@ -190,7 +191,7 @@ impl Ledger {
         now: Timestamp,
         stream: u64,
         event: &scheduler::Event,
-    ) -> Result<(), String> {
+    ) -> Result<(), BrokenInvariant> {
         if let Some(subscribed) = &event.subscribed
             && let Ok(id) = FrameworkId::try_from(&subscribed.framework_id)
         {
@@ -228,41 +229,43 @@ impl Ledger {
         now: Timestamp,
         stream: u64,
         offer: &mesos::Offer,
-    ) -> Result<(), String> {
+    ) -> Result<(), BrokenInvariant> {
         let id = &offer.id.value;
         let to = self.frameworks.get(&stream).ok_or_else(|| {
-            format!("offer {id} was sent on a stream with no subscribed framework")
+            broken!("offer {id} was sent on a stream with no subscribed framework")
         })?;
         if offer.framework_id.value != to.as_str() {
-            return Err(format!(
+            return Err(broken!(
                 "a framework sees only its own offers and tasks: offer {id} of framework {} was \
                  sent to {to}",
                 offer.framework_id.value
             ));
         }
         let framework = to.clone();
-        let agent = AgentId::try_from(&offer.agent_id).map_err(|e| e.to_string())?;
+        let agent = AgentId::try_from(&offer.agent_id).map_err(|error| broken!("{error}"))?;
         let resources =
-            convert::resources_from_wire(&offer.resources).map_err(|e| e.to_string())?;
+            convert::resources_from_wire(&offer.resources).map_err(|error| broken!("{error}"))?;
         let key = (framework, agent);
         if let Some(withheld) = self.withheld.get(&key)
             && now < withheld.until
             && withheld.resources.contains(&resources)
         {
-            return Err(format!(
+            return Err(broken!(
                 "an expired offer is not repeated at once: framework {} let an offer of {} on \
                  agent {} expire, and is offered {resources} there again",
-                key.0, withheld.resources, key.1
+                key.0,
+                withheld.resources,
+                key.1
             ));
         }
         let (framework, agent) = key;
         let account = self
             .accounts
             .get_mut(&agent)
-            .ok_or_else(|| format!("offer {id} is for agent {agent}, which is not registered"))?;
+            .ok_or_else(|| broken!("offer {id} is for agent {agent}, which is not registered"))?;
         let left = account.left()?;
         if !left.contains(&resources) {
-            return Err(format!(
+            return Err(broken!(
                 "offered + allocated + free = total: offer {id} holds {resources} of agent \
                  {agent}, but only {left} of {} is neither offered nor in use",
                 account.total
@@ -288,7 +291,7 @@ impl Ledger {
     /// No offer takes a role beyond its limit. More may be in use: it was before there was a
     /// limit, or came back with an agent. What is on agents that are away counts for nothing here,
     /// although it may for the master.
-    fn check_limit(&self, role: &str, offer: &str) -> Result<(), String> {
+    fn check_limit(&self, role: &str, offer: &str) -> Result<(), BrokenInvariant> {
         let Some(limit) = self.limits.get(role) else {
             return Ok(());
         };
@@ -303,7 +306,7 @@ impl Ledger {
             }
         }
         if sum.cpus() > Fixed::units(*limit) {
-            return Err(format!(
+            return Err(broken!(
                 "no role exceeds its limit: with offer {offer}, role {role} has {sum}, but its \
                  limit is {limit} cpus"
             ));
@@ -319,7 +322,7 @@ impl Ledger {
         &mut self,
         stream: u64,
         message: &allot::MasterMessage,
-    ) -> Result<(), String> {
+    ) -> Result<(), BrokenInvariant> {
         match &message.message {
             Some(master_message::Message::Registered(registered)) => {
                 if let Some(register) = self.registering.remove(&stream)
@@ -345,10 +348,10 @@ impl Ledger {
             }
             Some(master_message::Message::ApplyResources(apply)) => {
                 let total = convert::resources_from_wire(&apply.total);
-                let total = total.map_err(|e| e.to_string())?;
+                let total = total.map_err(|error| broken!("{error}"))?;
                 if let Some(account) = self.account_of(stream) {
                     if total.declared() != account.total.declared() {
-                        return Err(format!(
+                        return Err(broken!(
                             "reservations do not change totals: an agent with {} was sent a \
                              total of {total}",
                             account.total
@@ -406,7 +409,7 @@ impl Ledger {
     ///
     /// # Errors
     /// With both sides in numbers.
-    pub(crate) fn compare(&self, allocator: &dyn Allocator) -> Result<(), String> {
+    pub(crate) fn compare(&self, allocator: &dyn Allocator) -> Result<(), BrokenInvariant> {
         let mut accounts = self.accounts.iter();
         accounts.try_for_each(|(agent, account)| account.compare(agent, allocator))
     }
@@ -419,7 +422,7 @@ impl Ledger {
         &self,
         agents: &BTreeSet<AgentId>,
         allocator: &dyn Allocator,
-    ) -> Result<(), String> {
+    ) -> Result<(), BrokenInvariant> {
         let mut accounts = agents
             .iter()
             .filter_map(|agent| Some((agent, self.accounts.get(agent)?)));
@@ -459,7 +462,7 @@ impl Ledger {
 }
 
 impl Account {
-    fn compare(&self, agent: &AgentId, allocator: &dyn Allocator) -> Result<(), String> {
+    fn compare(&self, agent: &AgentId, allocator: &dyn Allocator) -> Result<(), BrokenInvariant> {
         let free = allocator.free(agent);
         let mut held = Resources::EMPTY;
         for grant in allocator.held(agent) {
@@ -470,14 +473,14 @@ impl Account {
             return Ok(());
         }
         if free.plus(&held) != self.total {
-            return Err(format!(
+            return Err(broken!(
                 "free + held = total: on agent {agent} {free} is free and {held} is held of {}",
                 self.total
             ));
         }
         let left = self.left()?;
         if left != free {
-            return Err(format!(
+            return Err(broken!(
                 "offered + allocated + free = total: on agent {agent} the allocator has {free} \
                  free, but what was offered and launched there leaves {left} of {}",
                 self.total
@@ -487,12 +490,12 @@ impl Account {
     }
 
     /// What is neither offered nor in use.
-    fn left(&self) -> Result<Resources, String> {
+    fn left(&self) -> Result<Resources, BrokenInvariant> {
         let mut left = self.total.clone();
         let offered = self.offers.values().map(|o| &o.resources);
         for resources in offered.chain(self.tasks.values().map(|task| &task.resources)) {
             if !left.contains(resources) {
-                return Err(format!(
+                return Err(broken!(
                     "nothing is allocated twice: offers and tasks hold {resources} where only \
                      {left} of {} is left",
                     self.total

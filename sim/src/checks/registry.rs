@@ -10,6 +10,8 @@ use std::time::Duration;
 use allotment_master::core::registry::{Record, Registry};
 use allotment_types::{FrameworkId, Timestamp};
 
+use crate::error::{BrokenInvariant, broken};
+
 /// Who leads in which term, and what was acknowledged.
 #[derive(Debug, Default)]
 pub(crate) struct RegistryChecks {
@@ -66,9 +68,9 @@ impl RegistryChecks {
         place: usize,
         term: u64,
         registry: &Registry,
-    ) -> Result<(), String> {
+    ) -> Result<(), BrokenInvariant> {
         if let Some(other) = self.leaders.insert(term, place) {
-            return Err(format!(
+            return Err(broken!(
                 "a term has one leader, elected once: master {other} was the leader in term \
                  {term}, and now master {place} becomes its leader"
             ));
@@ -79,7 +81,7 @@ impl RegistryChecks {
         let lacks = difference(&self.promised, registry);
         while self.promised != *registry {
             let Some(records) = self.proposed.pop_front() else {
-                return Err(format!(
+                return Err(broken!(
                     "an acknowledged registry write survives: master {place} starts term {term} \
                      with a registry that matches no acknowledged or proposed state; compared \
                      with the acknowledged state, {lacks}"
@@ -91,7 +93,7 @@ impl RegistryChecks {
         }
         let known = |id: &&FrameworkId| self.promised.frameworks.contains_key(*id);
         if let Some(lost) = self.subscribed.iter().find(|id| !known(id)) {
-            return Err(format!(
+            return Err(broken!(
                 "an acknowledged registry write survives: master {place} starts term {term} \
                  without framework {lost}, whose subscription was acknowledged"
             ));
@@ -135,11 +137,11 @@ impl RegistryChecks {
         now: Timestamp,
         place: usize,
         copy: &Registry,
-    ) -> Result<(), String> {
+    ) -> Result<(), BrokenInvariant> {
         if *copy == self.promised || now.since(self.acknowledged_at) < LAG_MAX {
             return Ok(());
         }
-        Err(format!(
+        Err(broken!(
             "views converge: the registry on master {place} differs from the acknowledged one; {}",
             difference(&self.promised, copy)
         ))
@@ -227,7 +229,7 @@ mod tests {
         let mut registry_checks = registry_checks();
         registry_checks.on_subscribed(FrameworkId::parse("F1").unwrap());
         let lost = registry_checks.on_lead(1, 3, &after(&[1500])).unwrap_err();
-        assert!(lost.contains("F1"), "{lost}");
+        assert!(lost.description.contains("F1"), "{lost}");
     }
 
     #[test]

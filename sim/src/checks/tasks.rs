@@ -10,6 +10,7 @@ use allotment_types::{FrameworkId, Resources, TaskId};
 use bytes::Bytes;
 
 use crate::actors::agent::Key;
+use crate::error::{BrokenInvariant, broken};
 
 #[derive(Debug, Default)]
 struct Story {
@@ -51,14 +52,14 @@ impl TaskChecks {
         framework: usize,
         task: &TaskId,
         machine: Option<usize>,
-    ) -> Result<(), String> {
+    ) -> Result<(), BrokenInvariant> {
         let story = self.stories.entry(task.clone()).or_default();
         story.machine = machine;
         // Installed anew since it was offered: the launch reaches nobody.
         story.lost |= machine.is_none();
         match story.launched_by.replace(framework) {
             None => Ok(()),
-            Some(_) => Err(format!(
+            Some(_) => Err(broken!(
                 "task id {task} is launched a second time by a framework"
             )),
         }
@@ -71,10 +72,10 @@ impl TaskChecks {
         total: &Resources,
         key: &Key,
         resources: &Resources,
-    ) -> Result<(), String> {
+    ) -> Result<(), BrokenInvariant> {
         let story = self.stories.entry(key.1.clone()).or_default();
         if std::mem::replace(&mut story.started, true) {
-            return Err(format!(
+            return Err(broken!(
                 "a task id is started at most once: task {} started again on machine {machine}",
                 key.1
             ));
@@ -85,7 +86,7 @@ impl TaskChecks {
         let mut left = total.clone();
         for resources in running.values() {
             if !left.contains(resources) {
-                return Err(format!(
+                return Err(broken!(
                     "no machine runs more than it has: machine {machine} with {total} runs {} \
                      tasks, the latest {} with {resources}",
                     running.len(),
@@ -145,7 +146,11 @@ impl TaskChecks {
     }
 
     /// A framework heard of a task.
-    pub(crate) fn on_heard(&mut self, framework: usize, update: &Update) -> Result<(), String> {
+    pub(crate) fn on_heard(
+        &mut self,
+        framework: usize,
+        update: &Update,
+    ) -> Result<(), BrokenInvariant> {
         let task = &update.task;
         if update.uuid.is_none() && !self.stories.contains_key(task) {
             // It died before it sent the launch that it had written down, and asked.
@@ -156,7 +161,7 @@ impl TaskChecks {
             .get_mut(task)
             .filter(|story| story.launched_by == Some(framework))
             .ok_or_else(|| {
-                format!(
+                broken!(
                     "a framework sees only its own offers and tasks: framework {framework} \
                      received an update for task {task}, which it never launched"
                 )
@@ -167,7 +172,7 @@ impl TaskChecks {
                 .iter()
                 .position(|u| u == uuid)
                 .ok_or_else(|| {
-                    format!(
+                    broken!(
                         "task {task}: the framework received an update that the machine never \
                          sent"
                     )
@@ -186,7 +191,7 @@ impl TaskChecks {
                 return Ok(());
             }
             if place > next || place + 1 < next {
-                return Err(format!(
+                return Err(broken!(
                     "updates of a task arrive in order: update {place} of task {task} arrived \
                      when update {next} was expected"
                 ));
@@ -195,7 +200,7 @@ impl TaskChecks {
         }
         if update.is_terminal() && update.reason == Some(Reason::TaskHealthCheckStatusUpdated) {
             // Every task here is healthy well within its grace period, and from then on.
-            return Err(format!(
+            return Err(broken!(
                 "a task gets its whole grace period: task {task} was killed by its health check \
                  ({})",
                 update.message.as_deref().unwrap_or_default()
@@ -211,7 +216,7 @@ impl TaskChecks {
             && let Some(running) = self.running.get(&machine)
             && running.keys().any(|(_, running)| running == task)
         {
-            return Err(format!(
+            return Err(broken!(
                 "a task reported as gone is safe to restart: task {task} is running on machine \
                  {machine}, but its framework received {}",
                 update.state.as_str_name()
@@ -266,7 +271,7 @@ impl TaskChecks {
     }
 
     /// After everything settled: nothing of a framework that ended for good runs.
-    pub(crate) fn check_left_nothing(&self, framework: usize) -> Result<(), String> {
+    pub(crate) fn check_left_nothing(&self, framework: usize) -> Result<(), BrokenInvariant> {
         for (machine, running) in &self.running {
             let mut tasks = running.keys().map(|(_, task)| task);
             let left = tasks.find(|task| {
@@ -274,7 +279,7 @@ impl TaskChecks {
                 story.is_some_and(|story| story.launched_by == Some(framework))
             });
             if let Some(task) = left {
-                return Err(format!(
+                return Err(broken!(
                     "a framework's tasks stop after its failover timeout: framework {framework} \
                      was removed, but its task {task} is running on machine {machine}"
                 ));
@@ -285,7 +290,10 @@ impl TaskChecks {
 
     /// After everything settled: every launch of a framework that is `there` ended for it, or
     /// runs and is known to.
-    pub(crate) fn check_settled(&self, there: impl Fn(usize) -> bool) -> Result<(), String> {
+    pub(crate) fn check_settled(
+        &self,
+        there: impl Fn(usize) -> bool,
+    ) -> Result<(), BrokenInvariant> {
         let alive: BTreeMap<&TaskId, &FrameworkId> = self
             .running
             .values()
@@ -293,7 +301,7 @@ impl TaskChecks {
             .collect();
         for (task, story) in &self.stories {
             let Some(framework) = story.launched_by else {
-                return Err(format!(
+                return Err(broken!(
                     "task {task} started although no framework launched it"
                 ));
             };
@@ -304,7 +312,7 @@ impl TaskChecks {
             match story.state {
                 Some(TaskState::TaskUnreachable) if (story.lost || !story.owed) && !lives => {}
                 Some(state) if is_terminal(state) && lives => {
-                    return Err(format!(
+                    return Err(broken!(
                         "views converge: task {task} is running, but framework {framework} \
                          received {}",
                         state.as_str_name()
@@ -313,7 +321,7 @@ impl TaskChecks {
                 Some(state) if is_terminal(state) => {}
                 Some(TaskState::TaskRunning) if lives => {}
                 state => {
-                    return Err(format!(
+                    return Err(broken!(
                         "every launch results in a terminal status or an active task: task \
                          {task} of framework {framework} {}, and its last known state is {}",
                         if lives { "runs" } else { "does not run" },

@@ -11,6 +11,7 @@ use allotment_proto::allot::GetLeaderResponse;
 use super::faults::Relief;
 use super::group::Goal;
 use super::{Checked, World};
+use crate::error::broken;
 use crate::faults::injected_bug::InjectedBug;
 use crate::network::streams::Peer;
 
@@ -52,7 +53,7 @@ impl World {
         };
         let follows = answer.serves("ours") || self.saboteur.is(InjectedBug::StrangerFollowed);
         if belongs && follows {
-            return Err(format!(
+            return Err(broken!(
                 "no peer follows a master of another cluster: {peer} connected to master {master}"
             ));
         }

@@ -11,6 +11,7 @@ use allotment_types::Timestamp;
 use fastrand::Rng;
 
 use super::{Checked, Happening, World};
+use crate::error::broken;
 use crate::faults::CrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 use crate::rng;
@@ -102,7 +103,7 @@ impl World {
             return Ok(());
         };
         if let Err(error) = process.store.write(&process.writing) {
-            return Err(format!("an available disk is writable: {error}"));
+            return Err(broken!("an available disk is writable: {error}"));
         }
         if process.leadership.is_some()
             && let Some((CrashPoint::AfterSync, down)) = node.crash

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::faults::Relief;
 use super::masters::MasterNode;
 use super::{Checked, Happening, World};
+use crate::error::{BrokenInvariant, broken};
 
 /// How often an operator looks whether the next change of the members can be made.
 const OPERATOR_PAUSE: Duration = Duration::from_millis(500);
@@ -65,7 +66,7 @@ impl World {
             let address = MasterNode::address(node.id);
             let first = (place == 0).then(|| First::alone(node.id, &address, Bytes::new()));
             let folder = Box::new(node.folder.clone());
-            Store::create(folder, first).map_err(|error| error.to_string())?;
+            Store::create(folder, first).map_err(|error| broken!("{error}"))?;
             if place > 0 {
                 self.want(Goal::Join(place));
             }
@@ -177,7 +178,7 @@ impl World {
     }
 
     /// Whether a goal is reached; asks the leader for what is missing.
-    fn is_reached(&mut self, goal: Goal) -> Result<bool, String> {
+    fn is_reached(&mut self, goal: Goal) -> Result<bool, BrokenInvariant> {
         if let Goal::Renew(place) = goal {
             self.renew(place)?;
             return Ok(true);
@@ -242,7 +243,7 @@ impl World {
         node.id = id;
         node.folder = MemoryFolder::default();
         let folder = Box::new(node.folder.clone());
-        Store::create(folder, None).map_err(|error| error.to_string())?;
+        Store::create(folder, None).map_err(|error| broken!("{error}"))?;
         self.start_master(place)
     }
 

@@ -9,6 +9,7 @@ use allotment_types::Effects;
 use super::masters::Process;
 use super::{Checked, World};
 use crate::checks::ledger::Heard;
+use crate::error::broken;
 use crate::faults::CrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 
@@ -109,7 +110,7 @@ impl World {
         if let Some(leadership) = process.and_then(|it| it.leadership.as_ref())
             && self.registry_checks.is_superseded(leadership.term)
         {
-            return Err(format!(
+            return Err(broken!(
                 "two masters never act at once: master {master} acts in term {} after a later \
                  term had a leader",
                 leadership.term
@@ -117,7 +118,7 @@ impl World {
         }
         let other = (0..self.masters.len()).find(|m| *m != master && self.may_act(*m));
         match other {
-            Some(other) => Err(format!(
+            Some(other) => Err(broken!(
                 "two masters never act at once: master {master} acts while master {other} is \
                  also allowed to"
             )),

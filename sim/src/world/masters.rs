@@ -24,6 +24,7 @@ use super::{Checked, Happening, Part, World};
 use crate::checks::allocator::Watched;
 use crate::checks::ledger::{Heard, Ledger};
 use crate::clock::Clock;
+use crate::error::broken;
 use crate::faults::CrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 use crate::queue::Ticket;
@@ -172,10 +173,10 @@ impl World {
         node.clock = node.clock.jumped(std::mem::take(&mut node.clock_jumps));
         let opened = Store::open(Box::new(node.folder.clone()));
         let opened = opened.map_err(|error| {
-            format!("a disk is readable after a crash: master {master}: {error}")
+            broken!("a disk is readable after a crash: master {master}: {error}")
         })?;
         let Some((store, recovered)) = opened else {
-            return Err(format!("the disk of master {master} holds a store"));
+            return Err(broken!("the disk of master {master} holds a store"));
         };
         let config = allotment_raft::Config {
             id: node.id,
@@ -187,7 +188,7 @@ impl World {
         };
         let made = Replica::new(config, node.clock.local(now), recovered);
         let (replica, effects) =
-            made.map_err(|error| format!("a master keeps running: master {master}: {error}"))?;
+            made.map_err(|error| broken!("a master keeps running: master {master}: {error}"))?;
         node.process = Some(Process {
             replica,
             store,
@@ -309,12 +310,12 @@ impl World {
                 Effect::Lease(until) => process.lease.1 = until,
                 Effect::Changed => self.on_members_changed(master),
                 Effect::Refused(reason) => {
-                    return Err(format!(
+                    return Err(broken!(
                         "masters can decode each other's messages: {reason}"
                     ));
                 }
                 Effect::Failed(error) => {
-                    return Err(format!("a master keeps running: master {master}: {error}"));
+                    return Err(broken!("a master keeps running: master {master}: {error}"));
                 }
             }
         }

@@ -48,6 +48,7 @@ use super::network::streams::{Down, Net, Peer, Up};
 use super::queue::{Queue, Ticket};
 use super::rng;
 use super::trace::Trace;
+use crate::error::{BrokenInvariant, SimulationError, broken};
 use faults::Relief;
 use group::{Goal, Mesh};
 use masters::MasterNode;
@@ -223,10 +224,10 @@ pub(crate) struct Sample {
     pub(crate) waiting: usize,
 }
 
-type Checked = Result<(), String>;
+type Checked = Result<(), BrokenInvariant>;
 
 impl World {
-    pub(crate) fn new(setup: Setup) -> Result<Self, String> {
+    pub(crate) fn new(setup: Setup) -> Result<Self, SimulationError> {
         let seed = setup.seed;
         let mut skews = rng::stream(seed, "clocks");
         let mut starts = rng::stream(seed, "starts");
@@ -260,7 +261,7 @@ impl World {
                 ..Config::default()
             };
             let jitter = rng::stream(seed, &format!("session-{i}")).u64(..);
-            let session = Session::new(&config, jitter).map_err(|e| e.to_string())?;
+            let session = Session::new(&config, jitter)?;
             frameworks.push(FrameworkNode {
                 config,
                 session,
@@ -385,14 +386,14 @@ impl World {
         while let Some(happening) = self.queue.pop_until(end) {
             self.trace.step();
             if self.checked && self.trace.steps() > STEPS_MAX {
-                return Err(format!(
+                return Err(broken!(
                     "work is bounded: more than {STEPS_MAX} events, the last one {happening:?}"
                 ));
             }
             if self.instant.0 == self.now() {
                 self.instant.1 += 1;
                 if self.instant.1 > SAME_INSTANT_MAX {
-                    return Err(format!(
+                    return Err(broken!(
                         "time advances: more than {SAME_INSTANT_MAX} events happened at one \
                          instant, the last one {happening:?}"
                     ));

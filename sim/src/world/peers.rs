@@ -8,6 +8,7 @@ use allotment_framework_sdk::{Call, Event, Extras, session};
 use super::{Checked, Happening, Part, World};
 use crate::actors::agent::{Act, Key};
 use crate::actors::framework::Deed;
+use crate::error::{BrokenInvariant, broken};
 use crate::faults::Blow;
 use crate::network::message_faults;
 use crate::network::message_size;
@@ -55,7 +56,7 @@ impl World {
                     Down::Message(message) if node.stream == Some(stream) => {
                         let term = message.term.unwrap_or_default();
                         if term < node.term {
-                            return Err(format!(
+                            return Err(broken!(
                                 "no agent obeys a replaced leader: machine {i} received a \
                                  command from term {term} after one from term {}",
                                 node.term
@@ -292,7 +293,7 @@ impl World {
         &mut self,
         i: usize,
         effect: session::Effect,
-    ) -> Result<Vec<SessionInput>, String> {
+    ) -> Result<Vec<SessionInput>, BrokenInvariant> {
         let now = self.now();
         let link = self.frameworks.get(i).and_then(|f| f.link);
         match effect {
@@ -319,7 +320,7 @@ impl World {
             }
             session::Effect::Deliver(event) => return self.deliver(i, &event),
             session::Effect::Refused(text) => {
-                return Err(format!("the master sends nothing malformed: {text}"));
+                return Err(broken!("the master sends nothing malformed: {text}"));
             }
             session::Effect::End => {
                 self.trace.note(now, || format!("framework {i} has exited"));
@@ -328,14 +329,18 @@ impl World {
         Ok(Vec::new())
     }
 
-    pub(super) fn deliver(&mut self, i: usize, event: &Event) -> Result<Vec<SessionInput>, String> {
+    pub(super) fn deliver(
+        &mut self,
+        i: usize,
+        event: &Event,
+    ) -> Result<Vec<SessionInput>, BrokenInvariant> {
         let now = self.now();
         match event {
             Event::Subscribed { framework } => {
                 if let Some(node) = self.frameworks.get_mut(i) {
                     let before = node.id.replace(framework.clone());
                     if before.is_some_and(|id| id != *framework) {
-                        return Err(format!(
+                        return Err(broken!(
                             "a framework keeps its id: framework {i} became {framework}"
                         ));
                     }
@@ -356,12 +361,13 @@ impl World {
                 }
             }
             Event::Error(text) => {
-                return Err(format!("framework {i} was permanently rejected: {text}"));
+                return Err(broken!("framework {i} was permanently rejected: {text}"));
             }
             Event::Rejected { call, message } => {
                 // Kills and reconciliations while disconnected are refused by the session itself.
-                if !message.contains("not connected to a master") && !self.is_removed(i) {
-                    return Err(format!("framework {i}'s {call} was rejected: {message}"));
+                let node = self.frameworks.get(i);
+                if node.is_some_and(|node| node.session.is_subscribed()) && !self.is_removed(i) {
+                    return Err(broken!("framework {i}'s {call} was rejected: {message}"));
                 }
             }
             Event::Update(_)
@@ -401,7 +407,7 @@ impl World {
         &mut self,
         i: usize,
         deeds: Vec<Deed>,
-    ) -> Result<Vec<SessionInput>, String> {
+    ) -> Result<Vec<SessionInput>, BrokenInvariant> {
         let mut inputs = Vec::new();
         for deed in deeds {
             match deed {

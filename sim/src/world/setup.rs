@@ -5,6 +5,7 @@ use std::time::Duration;
 use allotment_types::{Resources, Role};
 
 use crate::actors::framework::FrameworkActor;
+use crate::error::SimulationError;
 use crate::faults::injected_bug::InjectedBug;
 use crate::module::Module;
 use crate::trace::TraceDepth;
@@ -27,10 +28,10 @@ pub(crate) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600)
 
 impl Seat {
     /// A framework in a role of its own name that wants no offers yet.
-    pub(crate) fn own_role(name: &str, actor: FrameworkActor) -> Result<Self, String> {
+    pub(crate) fn own_role(name: &str, actor: FrameworkActor) -> Result<Self, SimulationError> {
         Ok(Self {
             name: name.to_owned(),
-            role: Role::parse(name).map_err(|e| e.to_string())?,
+            role: Role::parse(name)?,
             suppressed: true,
             failover_timeout: FAILOVER_TIMEOUT,
             absent: false,

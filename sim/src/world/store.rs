@@ -8,6 +8,7 @@ use allotment_master::core as master;
 
 use super::masters::Process;
 use super::{Checked, Happening, Part, World};
+use crate::error::broken;
 use crate::network::streams::Peer;
 use crate::rng;
 
@@ -82,7 +83,7 @@ impl World {
             return Ok(());
         };
         if let Err(refusal) = reply {
-            return Err(format!(
+            return Err(broken!(
                 "the store accepts the state of framework {framework}: {refusal}"
             ));
         }
@@ -166,7 +167,7 @@ impl World {
             ..node.config.clone()
         };
         let name = rng::stream(self.seed, &format!("session-{i}-{process}")).u64(..);
-        node.session = Session::new(&config, name).map_err(|e| e.to_string())?;
+        node.session = Session::new(&config, name).map_err(|error| broken!("{error}"))?;
         node.away = false;
         self.rearm(Part::Framework(i));
         Ok(())

@@ -2,6 +2,7 @@
 
 use super::{Checked, World};
 use crate::checks::ledger::Ledger;
+use crate::error::{BrokenInvariant, broken};
 
 /// After so many steps of a master all books are compared; after each, those of the agents that it
 /// touched.
@@ -25,7 +26,7 @@ impl World {
             if !std::mem::take(&mut process.stepped) {
                 continue;
             }
-            let wrong = |e| format!("the master's state is consistent: {e}");
+            let wrong = |e| broken!("the master's state is consistent: {e}");
             let mut touched = process.ledger.take_touched();
             touched.append(&mut process.allocator.take_touched());
             process.unchecked += 1;
@@ -48,18 +49,18 @@ impl World {
         self.task_checks.check_settled(there)?;
         for (i, node) in self.machines.iter().enumerate() {
             let Some(id) = node.actor.id().filter(|_| node.actor.is_registered()) else {
-                return Err(format!("views converge: machine {i} is not registered"));
+                return Err(broken!("views converge: machine {i} is not registered"));
             };
             let (runs, books) = (self.task_checks.on_machine(i), ledger.tasks(&id));
             if runs != books {
-                return Err(format!(
+                return Err(broken!(
                     "views converge: machine {i} runs {runs:?}, but the master's state lists \
                      {books:?}"
                 ));
             }
             let pending = node.actor.updates_pending();
             if pending > 0 {
-                return Err(format!(
+                return Err(broken!(
                     "updates are delivered: machine {i} still has {pending} that no framework \
                      acknowledged"
                 ));
@@ -72,29 +73,29 @@ impl World {
             }
             node.actor.check_settled()?;
             if !node.session.is_subscribed() {
-                return Err(format!("views converge: framework {i} is not subscribed"));
+                return Err(broken!("views converge: framework {i} is not subscribed"));
             }
         }
         Ok(())
     }
 
     /// All masters run and have one registry, and one leads, whose ledger it is.
-    fn check_masters(&self) -> Result<&Ledger, String> {
+    fn check_masters(&self) -> Result<&Ledger, BrokenInvariant> {
         for (place, node) in self.masters.iter().enumerate() {
             let Some(process) = node.process.as_ref().filter(|_| node.is_up()) else {
-                return Err(format!("views converge: master {place} is not running"));
+                return Err(broken!("views converge: master {place} is not running"));
             };
             self.registry_checks
                 .check_copy(self.now(), place, process.replica.registry())?;
         }
         if let Some(goal) = self.goals.front() {
-            return Err(format!(
+            return Err(broken!(
                 "views converge: an operator still waits for {goal:?}"
             ));
         }
         let leader = self.acting().and_then(|master| self.masters.get(master));
         let process = leader.and_then(|node| node.process.as_ref());
-        let process = process.ok_or("views converge: no master is the leader")?;
+        let process = process.ok_or_else(|| broken!("views converge: no master is the leader"))?;
         Ok(&process.ledger)
     }
 }

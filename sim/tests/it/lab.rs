@@ -80,6 +80,7 @@ fn unknown_keys_and_nonsense_are_refused_with_both_values() {
     let text = format!("allocator = \"lottery\"\n{text}");
     let scenario = parse(&text).expect("modules are known to the run alone");
     let error = run(&scenario, 1, |_| {}).expect_err("there is no such module");
+    let error = error.to_string();
     assert!(
         error.contains("lottery") && error.contains("drf"),
         "{error}"
@@ -97,7 +98,7 @@ fn every_job_of_a_small_experiment_is_done_and_two_runs_are_equal() {
         (group.jobs, 4 * group.jobs)
     );
     assert!(report.utilisation[0].mean > 0.3, "{report:?}");
-    assert_eq!(run(&scenario, 3, |_| {}), Ok(report));
+    assert_eq!(run(&scenario, 3, |_| {}).expect("it runs again"), report);
 }
 
 #[test]

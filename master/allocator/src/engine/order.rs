@@ -238,9 +238,10 @@ impl Children {
     /// The children of a view, in order.
     pub(crate) fn view(&self, view: View) -> Siblings<'_> {
         match view {
-            View::All if !self.starved.is_empty() => {
-                Siblings::Merged(self.fed.iter().peekable(), self.starved.iter().peekable())
-            }
+            View::All if !self.starved.is_empty() => Siblings::Merged {
+                left: self.fed.iter().peekable(),
+                right: self.starved.iter().peekable(),
+            },
             View::All | View::Fed => Siblings::Plain(self.fed.iter()),
             View::Guaranteed => Siblings::Plain(self.guaranteed.iter()),
         }
@@ -251,7 +252,10 @@ impl Children {
 #[derive(Debug)]
 pub(crate) enum Siblings<'a> {
     Plain(Keys<'a>),
-    Merged(Peekable<Keys<'a>>, Peekable<Keys<'a>>),
+    Merged {
+        left: Peekable<Keys<'a>>,
+        right: Peekable<Keys<'a>>,
+    },
 }
 
 impl<'a> Iterator for Siblings<'a> {
@@ -260,7 +264,7 @@ impl<'a> Iterator for Siblings<'a> {
     fn next(&mut self) -> Option<&'a Key> {
         match self {
             Self::Plain(keys) => keys.next(),
-            Self::Merged(left, right) => match (left.peek(), right.peek()) {
+            Self::Merged { left, right } => match (left.peek(), right.peek()) {
                 (Some(first), Some(second)) if second < first => right.next(),
                 (Some(_), _) => left.next(),
                 (None, _) => right.next(),

@@ -160,9 +160,9 @@ impl First {
     ///
     /// # Errors
     /// What is wrong with the bytes.
-    pub fn of_backup(backup: Vec<u8>) -> Result<(Bytes, Vec<String>), String> {
+    pub fn of_backup(backup: Vec<u8>) -> Result<(Bytes, Vec<String>), store::SnapshotDecodeError> {
         let snapshot = store::decode_snapshot(backup)?;
-        let state = allot::RaftState::decode(snapshot.data).map_err(|e| e.to_string())?;
+        let state = allot::RaftState::decode(snapshot.data)?;
         Ok((state.application, state.clusters))
     }
 }

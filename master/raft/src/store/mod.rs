@@ -25,6 +25,20 @@ pub use folder::{DiskFolder, Folder, MemoryFolder};
 const SNAPSHOT_MAGIC: &[u8; 8] = b"aSnap\0\0\x01";
 const SNAPSHOT_HEADER_LEN: usize = 12;
 
+/// Why bytes are not a valid snapshot or backup.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SnapshotDecodeError {
+    #[error("invalid snapshot header")]
+    Header,
+    #[error("checksum mismatch")]
+    Checksum,
+    #[error(transparent)]
+    Encoding(#[from] prost::DecodeError),
+    #[error(transparent)]
+    Content(#[from] wire::WireError),
+}
+
 /// Why the store cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -317,19 +331,19 @@ pub(crate) fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
 ///
 /// # Errors
 /// What is wrong with the bytes.
-pub(crate) fn decode_snapshot(bytes: Vec<u8>) -> Result<Snapshot, String> {
+pub(crate) fn decode_snapshot(bytes: Vec<u8>) -> Result<Snapshot, SnapshotDecodeError> {
     let bytes = bytes::Bytes::from(bytes);
     if bytes.get(..8) != Some(SNAPSHOT_MAGIC) {
-        return Err("invalid snapshot header".to_owned());
+        return Err(SnapshotDecodeError::Header);
     }
     let sum = bytes.get(8..SNAPSHOT_HEADER_LEN).unwrap_or_default();
     let body = bytes.get(SNAPSHOT_HEADER_LEN..).unwrap_or_default();
     if crc32fast::hash(body).to_le_bytes() != *sum {
-        return Err("checksum mismatch".to_owned());
+        return Err(SnapshotDecodeError::Checksum);
     }
     let body = bytes.slice(SNAPSHOT_HEADER_LEN.min(bytes.len())..);
-    let snapshot = allot::RaftSnapshot::decode(body).map_err(|e| e.to_string())?;
-    wire::snapshot_from_wire(snapshot).map_err(|e| e.to_string())
+    let snapshot = allot::RaftSnapshot::decode(body)?;
+    Ok(wire::snapshot_from_wire(snapshot)?)
 }
 
 fn read_snapshot(folder: &mut dyn Folder, base: u64) -> Result<Snapshot, StoreError> {
@@ -340,7 +354,7 @@ fn read_snapshot(folder: &mut dyn Folder, base: u64) -> Result<Snapshot, StoreEr
         what,
     };
     let bytes = folder.read(&name).map_err(io_error("read", &name))?;
-    let snapshot = decode_snapshot(bytes).map_err(damaged)?;
+    let snapshot = decode_snapshot(bytes).map_err(|error| damaged(error.to_string()))?;
     let index = snapshot.get_metadata().index;
     if index != base {
         return Err(damaged(format!(

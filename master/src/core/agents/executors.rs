@@ -18,6 +18,7 @@ use super::super::frameworks::framework::Framework;
 use super::super::out::{About, event_of};
 use super::super::text::holders;
 use super::agent::Agent;
+use crate::core::frameworks::error::SchedulerCallError;
 
 /// The largest message between a framework and its executor, in bytes.
 const MESSAGE_DATA_MAX: usize = 4 << 20;
@@ -269,9 +270,12 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         said: call::Message,
-    ) -> Result<(), String> {
+    ) -> Result<(), SchedulerCallError> {
         let forwarded = self.forward_to_executor(id, said);
-        self.out.activity.to_executors.count(forwarded == Ok(true));
+        self.out
+            .activity
+            .to_executors
+            .count(matches!(forwarded, Ok(true)));
         forwarded.map(drop)
     }
 
@@ -280,12 +284,12 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         said: call::Message,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, SchedulerCallError> {
         if said.data.len() > MESSAGE_DATA_MAX {
-            return Err(format!(
-                "the message has {} bytes; the limit is {MESSAGE_DATA_MAX}",
-                said.data.len()
-            ));
+            return Err(SchedulerCallError::MessageTooLarge {
+                len: said.data.len(),
+                limit: MESSAGE_DATA_MAX,
+            });
         }
         let agent = self.agent_of_executor(id, &said.agent_id, &said.executor_id)?;
         let session = self.agents.get(&agent).and_then(Agent::session);
@@ -306,12 +310,9 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         shutdown: &scheduler::call::Shutdown,
-    ) -> Result<(), String> {
+    ) -> Result<(), SchedulerCallError> {
         let agent = self.agent_of_executor(id, &shutdown.agent_id, &shutdown.executor_id)?;
-        let key = (
-            id.clone(),
-            ExecutorId::try_from(&shutdown.executor_id).map_err(|e| e.to_string())?,
-        );
+        let key = (id.clone(), ExecutorId::try_from(&shutdown.executor_id)?);
         self.shut_down_executor(&agent, &key);
         Ok(())
     }
@@ -321,18 +322,18 @@ impl Core {
         framework: &FrameworkId,
         agent: &mesos::AgentId,
         executor: &mesos::ExecutorId,
-    ) -> Result<AgentId, String> {
-        let agent_id = AgentId::try_from(agent).map_err(|e| e.to_string())?;
-        let executor = ExecutorId::try_from(executor).map_err(|e| e.to_string())?;
+    ) -> Result<AgentId, SchedulerCallError> {
+        let agent_id = AgentId::try_from(agent)?;
+        let executor = ExecutorId::try_from(executor)?;
         let agent = self.agents.get(&agent_id);
         let key = (framework.clone(), executor);
         if agent.is_some_and(|agent| agent.executors.contains_key(&key)) {
             return Ok(agent_id);
         }
-        Err(format!(
-            "the framework has no executor {} on agent {agent_id}; it may have exited",
-            key.1
-        ))
+        Err(SchedulerCallError::ExecutorNotFound {
+            executor: key.1,
+            agent: agent_id,
+        })
     }
 
     fn shut_down_executor(&mut self, agent: &AgentId, key: &ExecutorKey) {

@@ -14,6 +14,16 @@ use super::super::text::span;
 /// How long before the end frameworks are asked to leave.
 const NOTICE: Duration = Duration::from_secs(600);
 
+/// Why a task cannot finish before its agent leaves.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::core) enum AgentLifetimeError {
+    #[error(
+        "the task's declared run time is {run_time}, but its agent leaves in {remaining}; use \
+         an offer whose unavailability starts later"
+    )]
+    RunTimeTooLong { run_time: String, remaining: String },
+}
+
 impl Core {
     /// Records the lifetime that a registering agent states, before the allocator gets the agent.
     pub(super) fn set_lifetime(&mut self, id: &AgentId, remaining: Option<Duration>) {
@@ -54,7 +64,7 @@ impl Core {
         &self,
         agent: &AgentId,
         policy: Option<&TaskPolicy>,
-    ) -> Result<(), String> {
+    ) -> Result<(), AgentLifetimeError> {
         let Some(RunTime::AtMost(time)) = policy.map(|policy| policy.run_time) else {
             return Ok(());
         };
@@ -64,12 +74,10 @@ impl Core {
             .get(agent)
             .and_then(|agent| agent.maintenance.ends_at)
         {
-            Some(end) if now + time > end => Err(format!(
-                "the task's declared run time is {}, but its agent leaves in {}; use an offer \
-                 whose unavailability starts later",
-                span(now, now + time),
-                span(now, end.max(now))
-            )),
+            Some(end) if now + time > end => Err(AgentLifetimeError::RunTimeTooLong {
+                run_time: span(now, now + time),
+                remaining: span(now, end.max(now)),
+            }),
             Some(_) | None => Ok(()),
         }
     }

@@ -92,7 +92,7 @@ impl Core {
         let boot_id = register.boot_id.clone();
         let registration = match Registration::new(register) {
             Ok(registration) => registration,
-            Err(message) => return self.reject_agent(conn, message),
+            Err(error) => return self.reject_agent(conn, error.to_string()),
         };
         let id = match registration.id.clone() {
             Some(id) => id,

@@ -4,10 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_allocator::Grant;
+use allotment_proto::convert::ResourceError;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::policy::{TaskPolicy, launched_millis};
 use allotment_proto::{MESSAGE_LEN_MAX, allot, convert, mesos};
-use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, Role, TaskId, Timestamp};
+use allotment_types::role::RoleError;
+use allotment_types::{
+    AgentId, ExecutorId, FrameworkId, IdError, Resources, Role, TaskId, Timestamp,
+};
 use bytes::Bytes;
 use prost::Message;
 
@@ -21,6 +25,94 @@ const ATTRIBUTES_MAX: usize = 1000;
 
 /// The longest description of an agent: each of its offers carries most of it.
 const AGENT_LEN_MAX: usize = MESSAGE_LEN_MAX / 2;
+
+/// Why an agent's `Register` message is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::core) enum AgentRegistrationError {
+    #[error(transparent)]
+    Id(#[from] IdError),
+    #[error(transparent)]
+    Role(#[from] RoleError),
+    #[error("the agent's {field} is empty; set it")]
+    EmptyField { field: &'static str },
+    #[error(
+        "the agent's {field} {value:?} is too long or contains control characters; the limit is \
+         {max} bytes"
+    )]
+    InvalidField {
+        field: &'static str,
+        value: String,
+        max: usize,
+    },
+    #[error(
+        "the agent's description has {len} bytes, and the limit is {AGENT_LEN_MAX}; configure \
+         fewer attributes and resources"
+    )]
+    TooLarge { len: usize },
+    #[error("the agent's url {url:?} is not a valid address; use `http://host:port`")]
+    InvalidUrl { url: String },
+    #[error("the agent's resources are invalid: {error}")]
+    InvalidResources { error: ResourceError },
+    #[error("the agent has no resources; configure cpus and mem")]
+    NoResources,
+    #[error("the agent has {count} attributes; the limit is {ATTRIBUTES_MAX}")]
+    TooManyAttributes { count: usize },
+    #[error("the agent's attribute {name:?} {problem}")]
+    InvalidAttribute { name: String, problem: &'static str },
+    #[error("the agent's remaining lifetime {seconds} is not a valid number of seconds")]
+    InvalidLifetime { seconds: f64 },
+    #[error("a framework that the agent reports has no id")]
+    MissingFrameworkId,
+    #[error(
+        "the agent reports task {task} of framework {framework}, but does not report that \
+         framework"
+    )]
+    UnknownTaskFramework {
+        task: TaskId,
+        framework: FrameworkId,
+    },
+    #[error("the agent reports task {task} in state {state}, which only a master may report")]
+    InvalidTaskState { task: TaskId, state: &'static str },
+    #[error("the agent reports task {task} with invalid resources: {error}")]
+    InvalidTaskResources { task: TaskId, error: ResourceError },
+    #[error(
+        "the agent reports tasks that exceed its resources: task {task} holds {resources}, but \
+         the others leave only {free} of {total}"
+    )]
+    TasksExceedResources {
+        task: TaskId,
+        resources: Box<Resources>,
+        free: Box<Resources>,
+        total: Box<Resources>,
+    },
+    #[error("the agent reports task {task} twice")]
+    DuplicateTask { task: TaskId },
+    #[error(
+        "the agent reports executor {executor} of framework {framework}, but does not report \
+         that framework"
+    )]
+    UnknownExecutorFramework {
+        executor: ExecutorId,
+        framework: FrameworkId,
+    },
+    #[error("the agent reports executor {executor} with invalid resources: {error}")]
+    InvalidExecutorResources {
+        executor: ExecutorId,
+        error: ResourceError,
+    },
+    #[error(
+        "the agent reports executors that exceed its resources: executor {executor} holds \
+         {resources}, but the others leave only {free} of {total}"
+    )]
+    ExecutorsExceedResources {
+        executor: ExecutorId,
+        resources: Box<Resources>,
+        free: Box<Resources>,
+        total: Box<Resources>,
+    },
+    #[error("the agent reports executor {executor} twice")]
+    DuplicateExecutor { executor: ExecutorId },
+}
 
 /// A task that an agent reports.
 #[derive(Debug)]
@@ -54,62 +146,55 @@ pub(super) struct Registration {
 }
 
 impl Registration {
-    pub(in super::super) fn new(register: allot::Register) -> Result<Self, String> {
+    pub(in super::super) fn new(register: allot::Register) -> Result<Self, AgentRegistrationError> {
         let info = register.agent;
-        let bounded = |what: &str, text: &str, max: usize| {
+        let bounded = |what: &'static str, text: &str, max: usize| {
             if text.is_empty() {
-                return Err(format!("the agent's {what} is empty; set it"));
+                return Err(AgentRegistrationError::EmptyField { field: what });
             }
             if text.len() > max || text.chars().any(char::is_control) {
-                return Err(format!(
-                    "the agent's {what} {:?} is too long or contains control characters; the \
-                     limit is {max} bytes",
-                    truncated(text)
-                ));
+                return Err(AgentRegistrationError::InvalidField {
+                    field: what,
+                    value: truncated(text),
+                    max,
+                });
             }
             Ok(())
         };
         let len = info.encoded_len();
         if len > AGENT_LEN_MAX {
-            return Err(format!(
-                "the agent's description has {len} bytes, and the limit is {AGENT_LEN_MAX}; \
-                 configure fewer attributes and resources"
-            ));
+            return Err(AgentRegistrationError::TooLarge { len });
         }
         bounded("hostname", &info.hostname, 255)?;
         bounded("version", &register.version, 64)?;
         let id = info.id.as_ref().filter(|id| !id.value.is_empty());
-        let id = id
-            .map(AgentId::try_from)
-            .transpose()
-            .map_err(|e| e.to_string())?;
-        let wire_url = parse_url(&register.url).ok_or_else(|| {
-            format!(
-                "the agent's url {:?} is not a valid address; use `http://host:port`",
-                truncated(&register.url)
-            )
-        })?;
+        let id = id.map(AgentId::try_from).transpose()?;
+        let wire_url =
+            parse_url(&register.url).ok_or_else(|| AgentRegistrationError::InvalidUrl {
+                url: truncated(&register.url),
+            })?;
         let total = convert::resources_from_wire(&info.resources)
-            .map_err(|e| format!("the agent's resources are invalid: {e}"))?;
+            .map_err(|error| AgentRegistrationError::InvalidResources { error })?;
         if total.is_empty() {
-            return Err("the agent has no resources; configure cpus and mem".to_owned());
+            return Err(AgentRegistrationError::NoResources);
         }
         if info.attributes.len() > ATTRIBUTES_MAX {
-            return Err(format!(
-                "the agent has {} attributes; the limit is {ATTRIBUTES_MAX}",
-                info.attributes.len()
-            ));
+            return Err(AgentRegistrationError::TooManyAttributes {
+                count: info.attributes.len(),
+            });
         }
         for attribute in &info.attributes {
             if let Some(fault) = attribute_fault(attribute) {
                 let name = truncated(&attribute.name);
-                return Err(format!("the agent's attribute {name:?} {fault}"));
+                return Err(AgentRegistrationError::InvalidAttribute {
+                    name,
+                    problem: fault,
+                });
             }
         }
         let remaining = register.remaining_seconds.map(|seconds| {
-            Duration::try_from_secs_f64(seconds).map_err(|_| {
-                format!("the agent's remaining lifetime {seconds} is not a valid number of seconds")
-            })
+            Duration::try_from_secs_f64(seconds)
+                .map_err(|_| AgentRegistrationError::InvalidLifetime { seconds })
         });
         let remaining = remaining.transpose()?;
         let mut frameworks = BTreeMap::new();
@@ -117,8 +202,8 @@ impl Registration {
             let id = framework
                 .id
                 .as_ref()
-                .ok_or("a framework that the agent reports has no id")?;
-            let id = FrameworkId::try_from(id).map_err(|e| e.to_string())?;
+                .ok_or(AgentRegistrationError::MissingFrameworkId)?;
+            let id = FrameworkId::try_from(id)?;
             frameworks.insert(id, framework);
         }
         let mut free = total.clone();
@@ -144,34 +229,36 @@ fn checked_tasks(
     records: Vec<allot::TaskRecord>,
     (total, mut free): (&Resources, Resources),
     frameworks: &BTreeMap<FrameworkId, mesos::FrameworkInfo>,
-) -> Result<BTreeMap<(FrameworkId, TaskId), Reported>, String> {
+) -> Result<BTreeMap<(FrameworkId, TaskId), Reported>, AgentRegistrationError> {
     let mut tasks = BTreeMap::new();
     for record in records {
         let state = record.state();
-        let framework = FrameworkId::try_from(&record.framework_id).map_err(|e| e.to_string())?;
-        let task = TaskId::try_from(&record.task.task_id).map_err(|e| e.to_string())?;
+        let framework = FrameworkId::try_from(&record.framework_id)?;
+        let task = TaskId::try_from(&record.task.task_id)?;
         if !frameworks.contains_key(&framework) {
-            return Err(format!(
-                "the agent reports task {task} of framework {framework}, but does not report \
-                 that framework"
-            ));
+            return Err(AgentRegistrationError::UnknownTaskFramework { task, framework });
         }
         if !is_agents_state(state) {
-            return Err(format!(
-                "the agent reports task {task} in state {}, which only a master may report",
-                state.as_str_name()
-            ));
+            return Err(AgentRegistrationError::InvalidTaskState {
+                task,
+                state: state.as_str_name(),
+            });
         }
         let resources = convert::resources_from_wire(&record.task.resources)
-            .map_err(|e| format!("the agent reports task {task} with invalid resources: {e}"))?
+            .map_err(|error| AgentRegistrationError::InvalidTaskResources {
+                task: task.clone(),
+                error,
+            })?
             .naming_volumes_of(total);
         if !convert::is_terminal(state) {
             // Oversubscribed cores are not part of the total.
             if !free.contains(&resources.without_revocable_cpus()) {
-                return Err(format!(
-                    "the agent reports tasks that exceed its resources: task {task} holds \
-                     {resources}, but the others leave only {free} of {total}"
-                ));
+                return Err(AgentRegistrationError::TasksExceedResources {
+                    task,
+                    resources: Box::new(resources),
+                    free: Box::new(free),
+                    total: Box::new(total.clone()),
+                });
             }
             // Shared volumes stay for the others.
             free.subtract(&resources.unshared());
@@ -190,52 +277,57 @@ fn checked_tasks(
                 .map(Bytes::copy_from_slice)
                 .unwrap_or_default(),
             name: record.task.name,
-            executor: executor.map_err(|e| e.to_string())?,
+            executor: executor?,
             role,
             resources,
             state,
         };
         if tasks.insert((framework, task.clone()), reported).is_some() {
-            return Err(format!("the agent reports task {task} twice"));
+            return Err(AgentRegistrationError::DuplicateTask { task });
         }
     }
     Ok(tasks)
 }
 
 /// The role that resources are allocated to.
-fn role_of(resources: &[mesos::Resource]) -> Result<Option<Role>, String> {
+fn role_of(resources: &[mesos::Resource]) -> Result<Option<Role>, AgentRegistrationError> {
     resources
         .iter()
         .find_map(|r| r.allocation_info.as_ref()?.role.as_deref())
         .map(Role::parse)
         .transpose()
-        .map_err(|e| e.to_string())
+        .map_err(AgentRegistrationError::Role)
 }
 
 fn checked_executors(
     records: Vec<allot::ExecutorRecord>,
     (total, free): (&Resources, &mut Resources),
     frameworks: &BTreeMap<FrameworkId, mesos::FrameworkInfo>,
-) -> Result<BTreeMap<ExecutorKey, Executor>, String> {
+) -> Result<BTreeMap<ExecutorKey, Executor>, AgentRegistrationError> {
     let mut executors = BTreeMap::new();
     for record in records {
         let info = record.executor;
-        let framework = FrameworkId::try_from(&record.framework_id).map_err(|e| e.to_string())?;
-        let id = ExecutorId::try_from(&info.executor_id).map_err(|e| e.to_string())?;
+        let framework = FrameworkId::try_from(&record.framework_id)?;
+        let id = ExecutorId::try_from(&info.executor_id)?;
         if !frameworks.contains_key(&framework) {
-            return Err(format!(
-                "the agent reports executor {id} of framework {framework}, but does not report \
-                 that framework"
-            ));
+            return Err(AgentRegistrationError::UnknownExecutorFramework {
+                executor: id,
+                framework,
+            });
         }
         let resources = convert::resources_from_wire(&info.resources)
-            .map_err(|e| format!("the agent reports executor {id} with invalid resources: {e}"))?
+            .map_err(|error| AgentRegistrationError::InvalidExecutorResources {
+                executor: id.clone(),
+                error,
+            })?
             .naming_volumes_of(total);
         if !free.contains(&resources.without_revocable_cpus()) {
-            return Err(format!(
-                "the agent reports executors that exceed its resources: executor {id} holds \
-                 {resources}, but the others leave only {free} of {total}"
-            ));
+            return Err(AgentRegistrationError::ExecutorsExceedResources {
+                executor: id,
+                resources: Box::new(resources),
+                free: Box::new(free.clone()),
+                total: Box::new(total.clone()),
+            });
         }
         free.subtract(&resources.unshared());
         let grant = Grant {
@@ -248,7 +340,7 @@ fn checked_executors(
             .insert((framework, id.clone()), executor)
             .is_some()
         {
-            return Err(format!("the agent reports executor {id} twice"));
+            return Err(AgentRegistrationError::DuplicateExecutor { executor: id });
         }
     }
     Ok(executors)

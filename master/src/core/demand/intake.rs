@@ -8,6 +8,7 @@ use allotment_proto::allot;
 use allotment_proto::policy::KEY_LEN_MAX;
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
+use super::DemandStatementError;
 use super::statement::{ENTRIES_MAX, Waiting};
 use super::{Demand, Entry, Hold, Stage};
 use crate::core::offers::Offers;
@@ -100,22 +101,21 @@ impl Demand {
         allocator: &dyn Allocator,
         id: &FrameworkId,
         statement: allot::DemandStatement,
-    ) -> Result<ValidStatement, String> {
-        let role = Role::parse(&statement.role).map_err(|error| error.to_string())?;
+    ) -> Result<ValidStatement, DemandStatementError> {
+        let role = Role::parse(&statement.role)?;
         if !cluster
             .frameworks
             .get(id)
             .is_some_and(|framework| framework.roles.contains(&role))
         {
-            return Err(format!(
-                "the demand is for role {role}, which the framework does not have; add the role"
-            ));
+            return Err(DemandStatementError::ForeignRole { role });
         }
         if statement.waiting.len() > ENTRIES_MAX {
-            return Err(format!(
-                "the demand of role {role} has {} entries; send only the first {ENTRIES_MAX}",
-                statement.waiting.len()
-            ));
+            return Err(DemandStatementError::TooManyEntries {
+                role,
+                count: statement.waiting.len(),
+                limit: ENTRIES_MAX,
+            });
         }
         let stated = self.frameworks.get(id);
         let n_budgets = stated.map_or(0, |stated| stated.budgets.len()) + statement.budgets.len();
@@ -125,19 +125,20 @@ impl Demand {
                 .keys()
                 .any(|name| name.len() > KEY_LEN_MAX)
         {
-            return Err(format!(
-                "the {n_budgets} disruption budgets exceed a limit; use at most {BUDGETS_MAX}, with names of at most {KEY_LEN_MAX} bytes"
-            ));
+            return Err(DemandStatementError::BudgetLimit {
+                count: n_budgets,
+                limit: BUDGETS_MAX,
+                name_limit: KEY_LEN_MAX,
+            });
         }
         let previous = stated.and_then(|stated| stated.roles.get(&role));
         let preemption_only = allocator.plan_settings().is_none();
         let (mut keys, mut waiting) = (BTreeSet::new(), Vec::new());
         for wire in &statement.waiting {
             if !keys.insert(&wire.key) {
-                return Err(format!(
-                    "demand {:?} appears twice; use unique keys",
-                    truncated(&wire.key)
-                ));
+                return Err(DemandStatementError::DuplicateKey {
+                    key: truncated(&wire.key),
+                });
             }
             let previous = previous
                 .into_iter()

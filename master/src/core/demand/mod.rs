@@ -9,6 +9,7 @@
 //! and returns the offers to make or rescind and the tasks to kill.
 
 mod apply;
+mod error;
 mod explain;
 mod intake;
 mod operator;
@@ -32,6 +33,7 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 use super::offers::Offers;
 use super::operator::shares::Shares;
 use super::tables::ClusterTables;
+pub(super) use error::DemandStatementError;
 use plan::Outcome;
 pub(super) use plan::Victim;
 pub(super) use pools::{agents_to_deactivate, agents_to_remove};

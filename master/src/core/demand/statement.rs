@@ -11,6 +11,7 @@ use allotment_proto::{allot, convert};
 use allotment_types::resources::carve;
 use allotment_types::{AgentId, Name, Ranges, Resources, Role, TaskId};
 
+use super::error::{DemandEntryError, DemandStatementError};
 use crate::core::text::truncated;
 
 /// The most entries of one statement.
@@ -65,10 +66,13 @@ impl Waiting {
     pub(super) fn read(
         wire: &allot::WaitingTasks,
         previous: Option<&Self>,
-    ) -> Result<Self, String> {
-        let context = |problem: String| format!("demand {:?}: {problem}", truncated(&wire.key));
+    ) -> Result<Self, DemandStatementError> {
+        let context = |error| DemandStatementError::InvalidEntry {
+            key: truncated(&wire.key),
+            error,
+        };
         if !(1..=KEY_LEN_MAX).contains(&wire.key.len()) {
-            return Err(context(format!("use a key of 1 to {KEY_LEN_MAX} bytes")));
+            return Err(context(DemandEntryError::KeyLength { limit: KEY_LEN_MAX }));
         }
         let n_tasks: u64 = wire
             .tasks
@@ -76,10 +80,12 @@ impl Waiting {
             .map(|shape| u64::from(shape.copies()))
             .sum();
         if wire.tasks.len() > SHAPES_MAX || !(1..=TASKS_MAX).contains(&n_tasks) {
-            return Err(context(format!(
-                "a unit has {n_tasks} tasks in {} shapes; use 1 to {TASKS_MAX} tasks in at most {SHAPES_MAX} shapes",
-                wire.tasks.len()
-            )));
+            return Err(context(DemandEntryError::UnitSize {
+                tasks: n_tasks,
+                shapes: wire.tasks.len(),
+                task_limit: TASKS_MAX,
+                shape_limit: SHAPES_MAX,
+            }));
         }
         let shapes = wire.tasks.iter().enumerate().map(|(at, shape)| {
             Shape::read(shape, previous.and_then(|previous| previous.shapes.get(at)))
@@ -87,7 +93,7 @@ impl Waiting {
         let replaces = wire
             .replaces
             .iter()
-            .map(|id| TaskId::parse(id).map_err(|error| error.to_string()));
+            .map(|id| TaskId::parse(id).map_err(DemandEntryError::Id));
         let run_time = wire.run_time.as_deref().map(RunTime::parse).transpose();
         Ok(Self {
             key: wire.key.as_str().into(),
@@ -96,7 +102,9 @@ impl Waiting {
             ahead: wire.ahead.unwrap_or(u32::MAX),
             startable: wire.startable.unwrap_or(u32::MAX),
             priority: wire.priority(),
-            run_time: run_time.map_err(context)?.unwrap_or_default(),
+            run_time: run_time
+                .map_err(|reason| context(DemandEntryError::RunTime { reason }))?
+                .unwrap_or_default(),
             protected: wire.protected(),
             spread: wire.spread(),
             volumes: wire.volumes(),
@@ -162,14 +170,12 @@ impl Waiting {
 }
 
 impl Shape {
-    fn read(wire: &allot::TaskShape, previous: Option<&Self>) -> Result<Self, String> {
-        let resources =
-            convert::resources_from_wire(&wire.resources).map_err(|error| error.to_string())?;
+    fn read(wire: &allot::TaskShape, previous: Option<&Self>) -> Result<Self, DemandEntryError> {
+        let resources = convert::resources_from_wire(&wire.resources)?;
         if resources.is_empty() || resources != resources.plain() {
-            return Err(format!(
-                "a task needs {}; specify plain amounts above zero",
-                truncated(&resources.to_string())
-            ));
+            return Err(DemandEntryError::NotPlainResources {
+                resources: truncated(&resources.to_string()),
+            });
         }
         let eligible = match &wire.eligible {
             None => None,
@@ -222,18 +228,18 @@ impl Shape {
 }
 
 impl Eligible {
-    fn read(wire: &allot::EligibleAgents) -> Result<Self, String> {
+    fn read(wire: &allot::EligibleAgents) -> Result<Self, DemandEntryError> {
         let mut eligible = Self::default();
         for (at, group) in wire.groups.iter().enumerate() {
             eligible
                 .groups
                 .push((group.capacity.unwrap_or(u32::MAX), group.running()));
             for agent in &group.agents {
-                let id = AgentId::parse(agent).map_err(|error| error.to_string())?;
+                let id = AgentId::parse(agent)?;
                 if eligible.group_of.insert(id, at).is_some() {
-                    return Err(format!(
-                        "agent {agent} is listed twice; put it in one group"
-                    ));
+                    return Err(DemandEntryError::DuplicateAgent {
+                        agent: agent.clone(),
+                    });
                 }
             }
         }

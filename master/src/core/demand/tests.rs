@@ -2,6 +2,7 @@
 
 use allotment_proto::{convert, mesos};
 
+use super::DemandStatementError;
 use super::*;
 use crate::core::tables::fixture::{ClusterFixture, cpus};
 
@@ -25,7 +26,7 @@ impl DemandFixture {
     }
 
     /// States one waiting task of this size in `role`.
-    fn state(&mut self, role: &str, size: &Resources) -> Result<(), String> {
+    fn state(&mut self, role: &str, size: &Resources) -> Result<(), DemandStatementError> {
         let shape = allot::TaskShape {
             resources: convert::resources_to_wire(size, None),
             ..Default::default()

@@ -79,8 +79,7 @@ impl Core {
             {
                 self.tell_resources(&mut pool);
                 if let Err(fault) = self.launch_group(id, &mut pool, group) {
-                    let failed = Err(fault.to_string());
-                    self.report_operation(conn, (id, &pool), at, operation, failed);
+                    self.report_operation(conn, (id, &pool), at, operation, Err(fault));
                 }
             } else {
                 let outcome = self.operate(id, &mut pool, &operation);
@@ -88,7 +87,6 @@ impl Core {
                 if operation.r#type() == operation::Type::Destroy {
                     self.tell_resources(&mut pool);
                 }
-                let outcome = outcome.map_err(|fault| fault.to_string());
                 self.report_operation(conn, (id, &pool), at, operation, outcome);
             }
         }

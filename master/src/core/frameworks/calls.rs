@@ -12,6 +12,7 @@ use super::super::io::{ConnId, Refusal};
 use super::super::tasks::task::PendingKill;
 use super::super::text::truncated;
 use super::super::views::rows::Size;
+use super::error::SchedulerCallError;
 use super::framework::own_roles;
 
 impl Core {
@@ -40,15 +41,15 @@ impl Core {
         };
         let foreign = call.framework_id.take().filter(|f| f.value != id.as_str());
         let outcome = if let Some(foreign) = foreign {
-            Err(format!(
-                "the call specifies framework {}, but this stream belongs to framework {id}",
-                truncated(&foreign.value)
-            ))
+            Err(SchedulerCallError::ForeignFramework {
+                named: truncated(&foreign.value),
+                id: id.clone(),
+            })
         } else {
             self.on_call(conn, &id, kind, call)
         };
-        if let Err(message) = outcome {
-            self.reject_call(conn, kind, message);
+        if let Err(error) = outcome {
+            self.reject_call(conn, kind, error.to_string());
         }
     }
 
@@ -64,9 +65,9 @@ impl Core {
             let message = "the framework's subscription has ended; subscribe again";
             return Err(Refusal::Precondition(message.to_owned()));
         };
-        self.on_call(conn, &id, kind, call).map_err(|message| {
+        self.on_call(conn, &id, kind, call).map_err(|error| {
             self.out.counters.calls_rejected += 1;
-            Refusal::Invalid(message)
+            Refusal::Invalid(error.to_string())
         })
     }
 
@@ -114,27 +115,24 @@ impl Core {
         id: &FrameworkId,
         requests: &[mesos::Request],
         has_statement: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), SchedulerCallError> {
         let framework = self.frameworks.get_mut(id);
-        let framework = framework.ok_or_else(|| format!("framework {id} no longer exists"))?;
+        let framework =
+            framework.ok_or_else(|| SchedulerCallError::FrameworkGone { id: id.clone() })?;
         let mut demands = Vec::new();
         for request in requests {
             let says = request.demand.is_some() || request.pending.is_some();
             if says && request.agent_id.is_some() {
-                return Err(
-                    "a demand cannot specify an agent; omit agent_id, and select hosts with \
-                     offer constraints"
-                        .to_owned(),
-                );
+                return Err(SchedulerCallError::DemandWithAgent);
             }
             if let Some(demand) = &request.demand {
                 let demand = super::wants::demand(&framework.roles, request, demand);
-                demands.push(demand.map_err(|e| e.to_string())?);
+                demands.push(demand?);
             }
         }
         let pending = super::wants::pending(&framework.roles, requests);
         let mut bundles = Vec::new();
-        for (role, tasks) in pending.map_err(|e| e.to_string())? {
+        for (role, tasks) in pending? {
             bundles.push((role.clone(), tasks.clone().unwrap_or_default()));
             let waiting = tasks.iter().flatten().filter(|tasks| tasks.count > 0);
             let sizes = waiting.map(|tasks| Size::of_bundle(&tasks.bundle));
@@ -169,7 +167,7 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         names: &[String],
-    ) -> Result<(), String> {
+    ) -> Result<(), SchedulerCallError> {
         let now = self.out.now;
         let (framework, roles) = self.own_roles(id, names)?;
         framework.backlog.revive(now, &framework.suppressed, &roles);
@@ -187,7 +185,7 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         names: &[String],
-    ) -> Result<(), String> {
+    ) -> Result<(), SchedulerCallError> {
         let (framework, roles) = self.own_roles(id, names)?;
         if roles.is_empty() {
             framework.suppressed = framework.roles.clone();
@@ -202,12 +200,12 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         names: &[String],
-    ) -> Result<(&mut super::super::Framework, BTreeSet<Role>), String> {
+    ) -> Result<(&mut super::super::Framework, BTreeSet<Role>), SchedulerCallError> {
         let framework = self
             .frameworks
             .get_mut(id)
-            .ok_or_else(|| format!("framework {id} no longer exists"))?;
-        let roles = own_roles(&framework.roles, names).map_err(|e| e.to_string())?;
+            .ok_or_else(|| SchedulerCallError::FrameworkGone { id: id.clone() })?;
+        let roles = own_roles(&framework.roles, names)?;
         Ok((framework, roles))
     }
 
@@ -215,10 +213,10 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         kill: call::Kill,
-    ) -> Result<(), String> {
-        let task_id = TaskId::try_from(&kill.task_id).map_err(|e| e.to_string())?;
+    ) -> Result<(), SchedulerCallError> {
+        let task_id = TaskId::try_from(&kill.task_id)?;
         let named = kill.agent_id.as_ref().map(AgentId::try_from).transpose();
-        let named = named.map_err(|e| e.to_string())?;
+        let named = named?;
         let task = self.frameworks.get(id).and_then(|f| f.tasks.get(&task_id));
         let Some(task) = task else {
             self.reconcile_one(id, kill.task_id, named.as_ref());
@@ -227,10 +225,11 @@ impl Core {
         if let Some(named) = named
             && named != task.agent
         {
-            return Err(format!(
-                "task {task_id} is on agent {}, not on agent {named}; omit or correct agent_id",
-                task.agent
-            ));
+            return Err(SchedulerCallError::WrongAgent {
+                task: task_id,
+                actual: task.agent.clone(),
+                named,
+            });
         }
         if task.is_terminal() {
             self.reconcile_one(id, kill.task_id, None);
@@ -296,14 +295,13 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         ack: call::Acknowledge,
-    ) -> Result<(), String> {
-        let task_id = TaskId::try_from(&ack.task_id).map_err(|e| e.to_string())?;
-        let agent_id = AgentId::try_from(&ack.agent_id).map_err(|e| e.to_string())?;
+    ) -> Result<(), SchedulerCallError> {
+        let task_id = TaskId::try_from(&ack.task_id)?;
+        let agent_id = AgentId::try_from(&ack.agent_id)?;
         if ack.uuid.len() != 16 {
-            return Err(format!(
-                "the uuid has {} bytes; send the 16 bytes of the update's uuid",
-                ack.uuid.len()
-            ));
+            return Err(SchedulerCallError::UuidLength {
+                len: ack.uuid.len(),
+            });
         }
         // Without a session the acknowledgement is dropped, as in Mesos: the agent repeats the
         // update when it is back, and the framework acknowledges again.

@@ -22,6 +22,7 @@ use super::super::out::event_of;
 use super::super::text::truncated;
 use super::super::timers::Timer;
 use super::accept::Pool;
+use super::error::SchedulerCallError;
 
 /// The time between two sendings of an unacknowledged status (Mesos: 10 s at first).
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -54,7 +55,7 @@ impl Core {
         (id, pool): (&FrameworkId, &Pool),
         at: usize,
         operation: Operation,
-        outcome: Result<Resources, String>,
+        outcome: Result<Resources, impl std::fmt::Display>,
     ) {
         let Some(framework) = self.frameworks.get(id) else {
             return;
@@ -204,9 +205,9 @@ impl Core {
         &mut self,
         framework: &FrameworkId,
         ack: &AcknowledgeOperationStatus,
-    ) -> Result<(), String> {
+    ) -> Result<(), SchedulerCallError> {
         if ack.agent_id.is_none() {
-            return Err("field `agent_id` is missing; copy it from the status".to_owned());
+            return Err(SchedulerCallError::MissingAgentId);
         }
         let id = &ack.operation_id.value;
         // A repeated status may be acknowledged twice.
@@ -214,10 +215,9 @@ impl Core {
             return Ok(());
         };
         if pending.latest_status.uuid.as_ref().map(|uuid| &uuid.value) != Some(&ack.uuid) {
-            return Err(format!(
-                "the uuid is not that of the status of operation {}; send the status' uuid",
-                truncated(id)
-            ));
+            return Err(SchedulerCallError::WrongOperationUuid {
+                operation: truncated(id),
+            });
         }
         let index = self.feedback.agents.get_mut(framework);
         if let Some(agent) = index.and_then(|index| index.remove(id)) {

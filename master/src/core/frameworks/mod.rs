@@ -9,6 +9,7 @@
 pub(super) mod accept;
 mod backlog;
 mod calls;
+pub(super) mod error;
 pub(super) mod feedback;
 pub(super) mod framework;
 mod removal;

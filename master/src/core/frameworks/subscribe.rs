@@ -12,6 +12,7 @@ use super::super::out::{About, event_of};
 use super::super::state::Change;
 use super::super::timers::Timer;
 use super::super::{Core, FIRST_WORD};
+use super::error::SchedulerCallError;
 use super::framework::{Checked, Framework, FrameworkState};
 
 /// Agents run standalone containers under this framework id.
@@ -242,28 +243,25 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         update: scheduler::call::UpdateFramework,
-    ) -> Result<(), String> {
+    ) -> Result<(), SchedulerCallError> {
         let mut info = update.framework_info;
         let has_mesos_semantics = self
             .frameworks
             .get(id)
             .is_some_and(|f| f.has_mesos_semantics);
-        let checked = Checked::of_call(&info, has_mesos_semantics).map_err(|e| e.to_string())?;
-        let suppressed = checked
-            .suppressed(&update.suppressed_roles)
-            .map_err(|e| e.to_string())?;
+        let checked = Checked::of_call(&info, has_mesos_semantics)?;
+        let suppressed = checked.suppressed(&update.suppressed_roles)?;
         let constraints =
-            super::wants::constraints(&checked.roles, update.offer_constraints.as_ref())
-                .map_err(|e| e.to_string())?;
+            super::wants::constraints(&checked.roles, update.offer_constraints.as_ref())?;
         let framework = self
             .frameworks
             .get_mut(id)
-            .ok_or_else(|| format!("framework {id} no longer exists"))?;
+            .ok_or_else(|| SchedulerCallError::FrameworkGone { id: id.clone() })?;
         if let Some(named) = info.id.as_ref().filter(|named| named.value != id.as_str()) {
-            return Err(format!(
-                "framework_info specifies framework {}, but this stream belongs to framework {id}",
-                super::super::text::truncated(&named.value)
-            ));
+            return Err(SchedulerCallError::ForeignFrameworkInfo {
+                named: super::super::text::truncated(&named.value),
+                id: id.clone(),
+            });
         }
         let old = &framework.info;
         for (field, same) in [
@@ -272,10 +270,7 @@ impl Core {
             ("checkpoint", old.checkpoint() == info.checkpoint()),
         ] {
             if !same {
-                return Err(format!(
-                    "the update changes `{field}`, which cannot change after subscription; keep \
-                     the original value"
-                ));
+                return Err(SchedulerCallError::ImmutableField { field });
             }
         }
         info.id = Some(id.into());

@@ -9,6 +9,7 @@ use allotment_types::FrameworkId;
 use super::super::agents::agent::Agent;
 use super::super::tables::ClusterTables;
 use super::Network;
+use super::error::{PortClashError, PublishPortsError};
 use super::labels::{self, Frontend};
 use super::member::service_membership;
 
@@ -18,7 +19,7 @@ impl Network {
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
         task: &mesos::TaskInfo,
-    ) -> Result<(), String> {
+    ) -> Result<(), PublishPortsError> {
         if labels::value(task.labels.as_ref(), PUBLISH).is_none() {
             return Ok(());
         }
@@ -26,7 +27,7 @@ impl Network {
         let Some(service) = service.filter(|service| !service.published.is_empty()) else {
             return Ok(());
         };
-        let unpublishable = |why| format!("the task cannot publish ports, because {why}");
+        let unpublishable = |cause| PublishPortsError::Domain { cause };
         let domain = self.domains.own(id).map_err(unpublishable)?;
         let asked = service_membership(&service, domain).map_err(unpublishable)?;
         let services = &self.services;
@@ -36,15 +37,22 @@ impl Network {
             if services.publisher(port) != Some(&asked.service)
                 && let Some(clash) = self.port_clash(cluster, port)
             {
-                return Err(clash);
+                return Err(clash.into());
             }
         }
         Ok(())
     }
 
     /// Why agents cannot listen on a published port.
-    pub(super) fn port_clash(&self, cluster: ClusterTables<'_>, port: Frontend) -> Option<String> {
-        let taken = |by: &str| format!("port {port} is used by {by}; publish another port");
+    pub(super) fn port_clash(
+        &self,
+        cluster: ClusterTables<'_>,
+        port: Frontend,
+    ) -> Option<PortClashError> {
+        let taken = |by: &str| PortClashError::InUse {
+            port,
+            user: by.to_owned(),
+        };
         if port.is_udp && port.port == u32::from(self.config.tunnel_port) {
             return Some(taken("the tunnel between agents"));
         }
@@ -63,11 +71,12 @@ impl Network {
             let mut ranges = offered.iter();
             let (first, last) =
                 ranges.find(|(first, last)| (*first..=*last).contains(&port.port.into()))?;
-            Some(format!(
-                "port {port} is in the range {first}-{last} that agent {} offers to tasks; \
-                 publish a port outside that range",
-                agent.hostname
-            ))
+            Some(PortClashError::Offered {
+                port,
+                first,
+                last,
+                hostname: agent.hostname.to_string(),
+            })
         };
         cluster
             .agents

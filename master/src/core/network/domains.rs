@@ -9,6 +9,7 @@ use allotment_types::FrameworkId;
 
 use super::super::registry::Namespace;
 use super::durable::{self, DomainClaim, Writes};
+use super::error::{FrameworkDomainError, PortClashError};
 use super::labels::{Frontend, is_dns_name};
 use super::table::Table;
 
@@ -80,7 +81,7 @@ pub(super) fn host_of(text: &str) -> Option<String> {
 
 impl Domains {
     /// Why a port cannot be published, if a shipped framework serves on it.
-    pub(super) fn component_clash(&self, port: Frontend) -> Option<String> {
+    pub(super) fn component_clash(&self, port: Frontend) -> Option<PortClashError> {
         let is_user = |(name, n_below): &&(&str, u32)| {
             let domain = self.domains.get(*name);
             let ids = domain
@@ -97,9 +98,7 @@ impl Domains {
             .iter()
             .find(is_user)
             .filter(|_| port.is_published && !port.is_udp)?;
-        Some(format!(
-            "port {port} is used by the {name} framework; publish another port"
-        ))
+        Some(PortClashError::Component { port, name })
     }
 
     pub(super) fn load(stored: &Namespace) -> Self {
@@ -182,14 +181,10 @@ impl Domains {
     }
 
     /// A framework's own domain, or why it has none.
-    pub(super) fn own(&self, id: &FrameworkId) -> Result<&str, String> {
+    pub(super) fn own(&self, id: &FrameworkId) -> Result<&str, FrameworkDomainError> {
         let entry = self.frameworks.get(id);
         let Some((entry, name)) = entry.and_then(|e| Some((e, e.wanted.first()?))) else {
-            return Err(
-                "its framework's name is reserved, or has no ASCII letter or digit; rename the \
-                 framework"
-                    .to_owned(),
-            );
+            return Err(FrameworkDomainError::UnusableFrameworkName);
         };
         match self
             .domains
@@ -197,12 +192,11 @@ impl Domains {
             .filter(|d| d.owner != entry.principal)
         {
             None => Ok(name),
-            Some(domain) => Err(format!(
-                "the domain {name} belongs to a framework of {}; rename one of the frameworks, \
-                 or remove the other with `allot framework remove`",
-                (domain.owner.as_ref())
-                    .map_or_else(|| "no principal".to_owned(), |p| format!("principal {p}"))
-            )),
+            Some(domain) => Err(FrameworkDomainError::Taken {
+                name: name.to_owned(),
+                owner: (domain.owner.as_ref())
+                    .map_or_else(|| "no principal".to_owned(), |p| format!("principal {p}")),
+            }),
         }
     }
 

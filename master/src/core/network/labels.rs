@@ -7,6 +7,7 @@ use allotment_proto::network::{ALIASES, LABEL_LEN_MAX, PUBLISH, SERVICE, dns_lab
 use allotment_proto::{allot, mesos};
 
 use super::super::text::truncated;
+use super::error::ServiceLabelError;
 
 /// The longest DNS name, in bytes.
 pub(super) const NAME_LEN_MAX: usize = 253;
@@ -17,7 +18,7 @@ const PUBLISHED_MAX: usize = 64;
 
 /// A port that clients connect to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
-pub(super) struct Frontend {
+pub(in crate::core) struct Frontend {
     /// On every agent. Otherwise it is on its service's virtual IP.
     #[prost(bool, required, tag = "1")]
     pub(super) is_published: bool,
@@ -98,29 +99,25 @@ pub(in super::super) fn value<'a>(labels: Option<&'a mesos::Labels>, key: &str) 
 }
 
 /// `None` if the task has none of the labels.
-pub(super) fn service(labels: Option<&mesos::Labels>) -> Result<Option<ServiceLabels>, String> {
+pub(super) fn service(
+    labels: Option<&mesos::Labels>,
+) -> Result<Option<ServiceLabels>, ServiceLabelError> {
     let aliases = list(labels, ALIASES, ALIASES_MAX)?;
     let entries = list(labels, PUBLISH, PUBLISHED_MAX)?;
     let Some(name) = value(labels, SERVICE) else {
         if aliases.is_empty() && entries.is_empty() {
             return Ok(None);
         }
-        return Err(format!(
-            "the task has aliases or published ports, but no service; add the label {SERVICE}"
-        ));
+        return Err(ServiceLabelError::MissingService);
     };
     let mut published: Vec<Publish> = Vec::new();
     for entry in entries {
-        let publish = publish(entry).ok_or_else(|| {
-            format!(
-                "label {PUBLISH} has the invalid entry {:?}; use [ADDRESS:]PUBLISHED:TARGET/PROTOCOL \
-                 with an address in 127.0.0.0/8, ports from 1 to 65535, and tcp or udp",
-                truncated(entry)
-            )
+        let publish = publish(entry).ok_or_else(|| ServiceLabelError::InvalidPublishEntry {
+            entry: truncated(entry),
         })?;
         if published.iter().any(|p| p.frontend == publish.frontend) {
             let port = publish.frontend;
-            return Err(format!("label {PUBLISH} has port {port} twice; remove one"));
+            return Err(ServiceLabelError::DuplicatePort { port });
         }
         published.push(publish);
     }
@@ -132,9 +129,9 @@ pub(super) fn service(labels: Option<&mesos::Labels>) -> Result<Option<ServiceLa
     aliases.dedup();
     aliases.retain(|alias| *alias != name);
     if let Some(alias) = aliases.iter().find(|alias| alias.starts_with(TASKS)) {
-        return Err(format!(
-            "alias {alias} starts with \"{TASKS}\", which is reserved for instances; rename it"
-        ));
+        return Err(ServiceLabelError::ReservedAlias {
+            alias: alias.clone(),
+        });
     }
     Ok(Some(ServiceLabels {
         name,
@@ -147,26 +144,28 @@ fn list<'a>(
     labels: Option<&'a mesos::Labels>,
     key: &str,
     max: usize,
-) -> Result<Vec<&'a str>, String> {
+) -> Result<Vec<&'a str>, ServiceLabelError> {
     let entries = value(labels, key).unwrap_or_default().split(',');
     let entries = entries.map(str::trim).filter(|entry| !entry.is_empty());
     let entries: Vec<_> = entries.take(max + 1).collect();
     if entries.len() > max {
-        return Err(format!(
-            "label {key} has too many entries; use at most {max}"
-        ));
+        return Err(ServiceLabelError::TooManyEntries {
+            key: key.to_owned(),
+            max,
+        });
     }
     Ok(entries)
 }
 
-fn service_name(key: &str, name: &str) -> Result<String, String> {
+fn service_name(key: &str, name: &str) -> Result<String, ServiceLabelError> {
     let len_max = NAME_LEN_MAX - TASKS.len();
     if name.len() > len_max || !is_dns_name(name) {
-        return Err(format!(
-            "label {key} has the invalid name {:?}; use at most {len_max} letters, digits, dots, \
-             `-` and `_`, with 1 to {LABEL_LEN_MAX} between two dots",
-            truncated(name)
-        ));
+        return Err(ServiceLabelError::InvalidName {
+            key: key.to_owned(),
+            name: truncated(name),
+            len_max,
+            label_max: LABEL_LEN_MAX,
+        });
     }
     Ok(name.to_ascii_lowercase())
 }
@@ -208,7 +207,7 @@ pub(super) fn is_vip(label: &mesos::Label) -> bool {
 }
 
 /// `/NAME:PORT` or `ADDRESS:PORT`. As in DC/OS, the slashes in a name are dropped.
-pub(super) fn vip(label: &mesos::Label) -> Result<(Vip, u32), String> {
+pub(super) fn vip(label: &mesos::Label) -> Result<(Vip, u32), ServiceLabelError> {
     let parsed = label.value().rsplit_once(':').and_then(|(host, number)| {
         let vip = match host.parse() {
             Ok(address) => Vip::Literal(address),
@@ -216,13 +215,9 @@ pub(super) fn vip(label: &mesos::Label) -> Result<(Vip, u32), String> {
         };
         Some((vip, port(number)?))
     });
-    parsed.ok_or_else(|| {
-        format!(
-            "label {} has the invalid value {:?}; use /NAME:PORT with a name of at most 150 \
-             characters, or ADDRESS:PORT",
-            truncated(&label.key),
-            truncated(label.value())
-        )
+    parsed.ok_or_else(|| ServiceLabelError::InvalidVip {
+        key: truncated(&label.key),
+        value: truncated(label.value()),
     })
 }
 

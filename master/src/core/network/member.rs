@@ -8,6 +8,7 @@ use allotment_proto::{convert, network};
 use allotment_types::{FrameworkId, TaskId, Timestamp};
 
 use super::domains::Domains;
+use super::error::FrameworkDomainError;
 use super::labels::{Frontend, ServiceLabels, Vip};
 use super::service::{Applicant, Membership};
 use super::services::Services;
@@ -193,12 +194,12 @@ impl Member {
                         membership.ports.retain(|port| {
                             let clash = domains.component_clash(*port);
                             clash
-                                .map(|why| problems.push(Problem::new("port", why)))
+                                .map(|why| problems.push(Problem::new("port", why.to_string())))
                                 .is_none()
                         });
                         asked.push(membership);
                     }
-                    Some(Err(why)) => problems.push(Problem::new("label", why)),
+                    Some(Err(why)) => problems.push(Problem::new("label", why.to_string())),
                     None => {}
                 }
                 let task = Applicant { key, domain, role };
@@ -207,7 +208,7 @@ impl Member {
                 }
             }
             Err(why) if self.spec.has_discovery || self.spec.service.is_some() => {
-                problems.push(Problem::new("domain", why));
+                problems.push(Problem::new("domain", why.to_string()));
             }
             // Many users run a framework of the same name, and never look up its tasks.
             Err(_) => {}
@@ -259,13 +260,14 @@ pub(super) fn vip_service(vip: &Vip, domain: &str) -> String {
 pub(super) fn service_membership(
     labels: &ServiceLabels,
     domain: &str,
-) -> Result<Membership, String> {
+) -> Result<Membership, FrameworkDomainError> {
     let suffix = format!(".{domain}.{}", network::DOMAIN);
     let mut names = std::iter::once(&labels.name).chain(&labels.aliases);
     if let Some(name) = names.find(|name| !name.ends_with(&suffix)) {
-        return Err(format!(
-            "the name {name} is outside its framework's domain; use a name that ends in {suffix}"
-        ));
+        return Err(FrameworkDomainError::NameOutside {
+            name: name.clone(),
+            suffix,
+        });
     }
     Ok(Membership {
         service: labels.name.clone(),

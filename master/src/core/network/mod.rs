@@ -21,6 +21,7 @@ mod declared;
 mod domains;
 mod durable;
 mod endpoint;
+pub(super) mod error;
 mod feed;
 mod labels;
 mod member;

@@ -8,6 +8,7 @@ use allotment_types::Timestamp;
 use super::super::registry::Namespace;
 use super::aliases::Names;
 use super::durable::{self, PortClaim, ServiceClaim, Writes};
+use super::error::ServiceClaimError;
 use super::labels::Frontend;
 use super::service::{
     Applicant, Membership, Service, VIP_KEPT, after, count_down, port_expiry, slot, team,
@@ -94,12 +95,12 @@ impl Services {
         port: Frontend,
         name: &str,
         domain: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), ServiceClaimError> {
         if let Some(holder) = self.declared.get(&slot(port)) {
-            return Err(format!(
-                "port {port} is already published by the declared service {holder}; choose \
-                 another port, or remove it from that service"
-            ));
+            return Err(ServiceClaimError::PortDeclared {
+                port,
+                holder: holder.to_owned(),
+            });
         }
         let holder = self.publisher(port).filter(|holder| *holder != name);
         let Some((holder, service)) = holder.and_then(|holder| self.all.get_key_value(holder))
@@ -118,10 +119,12 @@ impl Services {
             true => "wait a minute until it is released",
             false => "remove it from that service",
         };
-        Err(format!(
-            "port {port} is already published by service {holder} of framework {owner}; choose \
-             another port, or {fix}"
-        ))
+        Err(ServiceClaimError::PortPublished {
+            port,
+            holder: holder.to_owned(),
+            owner: owner.to_owned(),
+            fix,
+        })
     }
 
     /// Adds a task to a service. Returns what it got, and notes why it did not get the rest.
@@ -136,14 +139,14 @@ impl Services {
         asked.ports.retain(|port| {
             let checked = self.may_serve(*port, &name, task);
             checked
-                .map_err(|why| problems.push(Problem::new("port", why)))
+                .map_err(|why| problems.push(Problem::new("port", why.to_string())))
                 .is_ok()
         });
         if needs_port && asked.ports.is_empty() {
             return None;
         }
         if let Err(why) = self.check_limits(&asked) {
-            problems.push(Problem::new("label", why));
+            problems.push(Problem::new("label", why.to_string()));
             return None;
         }
         let mut vip = self.all.get(&name).and_then(|service| service.claim.vip);
@@ -154,7 +157,7 @@ impl Services {
                 None => self.vips.allocate(&name),
             };
             vip = taken
-                .map_err(|why| problems.push(Problem::new("vip", why)))
+                .map_err(|why| problems.push(Problem::new("vip", why.to_string())))
                 .ok();
             if vip.is_none() && literal.is_some() {
                 return None;
@@ -170,33 +173,39 @@ impl Services {
         Some(asked)
     }
 
-    fn may_serve(&self, port: Frontend, name: &str, task: Applicant<'_>) -> Result<(), String> {
+    fn may_serve(
+        &self,
+        port: Frontend,
+        name: &str,
+        task: Applicant<'_>,
+    ) -> Result<(), ServiceClaimError> {
         if port.is_published {
             return self.may_publish(port, name, task.domain);
         }
         let mut claims = self.all.get(name).into_iter().flat_map(|s| &s.claim.ports);
         match claims.find(|claim| claim.frontend == port) {
             Some(claim) if claim.domain != task.domain || claim.team != team(task.role) => {
-                Err(format!(
-                    "port {port} of virtual IP {name} belongs to team {} of framework {}, until an \
-                 hour after its last task; choose another name or port in the VIP label",
-                    claim.team, claim.domain
-                ))
+                Err(ServiceClaimError::PortOfOtherTeam {
+                    port,
+                    name: name.to_owned(),
+                    team: claim.team.clone(),
+                    domain: claim.domain.clone(),
+                })
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    fn check_limits(&self, asked: &Membership) -> Result<(), String> {
+    fn check_limits(&self, asked: &Membership) -> Result<(), ServiceClaimError> {
         let name = &asked.service;
         let Some(Service { claim, .. }) = self.all.get(name) else {
             if self.all.len() < SERVICES_MAX {
                 return Ok(());
             }
-            return Err(format!(
-                "service {name} exceeds the cluster's limit of {SERVICES_MAX} services; remove \
-                 others, which are released after a day"
-            ));
+            return Err(ServiceClaimError::TooManyServices {
+                name: name.to_owned(),
+                limit: SERVICES_MAX,
+            });
         };
         let aliases = asked
             .aliases
@@ -207,10 +216,11 @@ impl Services {
         if claim.aliases.len() + aliases.count() > ALIASES_MAX
             || claim.ports.len() + ports.count() > PORTS_MAX
         {
-            return Err(format!(
-                "the tasks of service {name} have more than {ALIASES_MAX} aliases or {PORTS_MAX} \
-                 ports together; give them the same labels"
-            ));
+            return Err(ServiceClaimError::TooManyAliasesOrPorts {
+                name: name.to_owned(),
+                alias_limit: ALIASES_MAX,
+                port_limit: PORTS_MAX,
+            });
         }
         Ok(())
     }

@@ -117,7 +117,7 @@ impl Spec {
         };
         match labels::service(task.labels) {
             Ok(service) => spec.service = service,
-            Err(message) => spec.note(message),
+            Err(error) => spec.note(error.to_string()),
         }
         match labels::value(task.labels, READINESS) {
             None => {}
@@ -218,7 +218,7 @@ impl Spec {
                 Ok(_) => self.note(format!(
                     "only its first {VIPS_MAX} VIP labels are used; set fewer"
                 )),
-                Err(message) => self.note(message),
+                Err(error) => self.note(error.to_string()),
             }
         }
         self.ports.push(Port {

@@ -14,6 +14,7 @@ use super::super::agents::agent::Agent;
 use super::super::tables::ClusterTables;
 use super::super::tasks::task::Task;
 use super::Network;
+use super::error::ReadinessReportError;
 use super::member::{Member, Stage};
 use super::spec::{Described, Spec};
 use super::{NetworkAction, TaskKey, endpoint, peers};
@@ -244,17 +245,19 @@ impl Network {
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
         readiness: &allot::Readiness,
-    ) -> Result<(), String> {
+    ) -> Result<(), ReadinessReportError> {
         let count = readiness.ready.len() + readiness.not_ready.len();
         if count > VERDICTS_MAX {
-            return Err(format!(
-                "`readiness` has {count} task ids; send at most {VERDICTS_MAX} in one call"
-            ));
+            return Err(ReadinessReportError::TooManyTasks {
+                count,
+                limit: VERDICTS_MAX,
+            });
         }
         let mut verdicts = Vec::with_capacity(count);
         for (ids, is_ready) in [(&readiness.ready, true), (&readiness.not_ready, false)] {
             for task in ids {
-                let task = TaskId::parse(task).map_err(|error| format!("`readiness`: {error}"))?;
+                let task = TaskId::parse(task)
+                    .map_err(|error| ReadinessReportError::InvalidTaskId { error })?;
                 verdicts.push(((id.clone(), task), is_ready));
             }
         }

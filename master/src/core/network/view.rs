@@ -196,7 +196,7 @@ impl Network {
         let clashes = service
             .published()
             .filter_map(|port| self.port_clash(cluster, port));
-        let mut problems = Vec::from_iter(clashes.map(|clash| problem("port", clash)));
+        let mut problems = Vec::from_iter(clashes.map(|clash| problem("port", clash.to_string())));
         if self
             .members(cluster, service)
             .any(|(_, task, member)| may_serve(task, member))

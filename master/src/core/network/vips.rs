@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 
 use super::NetworkConfig;
+use super::error::VipAssignmentError;
 
 #[derive(Debug)]
 pub(super) struct Vips {
@@ -39,18 +40,16 @@ impl Vips {
     }
 
     /// Gives this address to a service.
-    pub(super) fn take(&mut self, address: u32, service: &str) -> Result<u32, String> {
+    pub(super) fn take(&mut self, address: u32, service: &str) -> Result<u32, VipAssignmentError> {
         let shown = Ipv4Addr::from(address);
         if !self.ranges.iter().any(|range| range.contains(&shown)) {
-            return Err(format!(
-                "virtual IP {shown} is outside the configured ranges; use /NAME:PORT, or start \
-                 the masters with --network-literal-vip-range {shown}/32"
-            ));
+            return Err(VipAssignmentError::OutOfRange { address: shown });
         }
         if let Some(holder) = self.holders.get(&address) {
-            return Err(format!(
-                "virtual IP {shown} belongs to service {holder}; choose another address"
-            ));
+            return Err(VipAssignmentError::Taken {
+                address: shown,
+                holder: holder.to_owned(),
+            });
         }
         self.holders.insert(address, service.to_owned());
         self.n_free -= u32::from(self.is_in_pool(address));
@@ -58,16 +57,15 @@ impl Vips {
     }
 
     /// Gives the next free address to a service.
-    pub(super) fn allocate(&mut self, service: &str) -> Result<u32, String> {
+    pub(super) fn allocate(&mut self, service: &str) -> Result<u32, VipAssignmentError> {
         let (first, end) = bounds(self.pool);
         let candidates = (self.next..end).chain(first..self.next);
         let mut candidates = candidates.take_while(|_| self.n_free > 0);
         let Some(address) = candidates.find(|address| !self.holders.contains_key(address)) else {
-            return Err(format!(
-                "service {service} has no virtual IP, because all of {} is in use; start the \
-                 masters with a larger --network-vip-range",
-                self.pool
-            ));
+            return Err(VipAssignmentError::PoolExhausted {
+                service: service.to_owned(),
+                pool: self.pool,
+            });
         };
         self.next = address + 1;
         self.take(address, service)

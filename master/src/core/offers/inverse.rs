@@ -102,10 +102,15 @@ impl Offers {
         &mut self,
         selects: impl Fn(&FrameworkId, &AgentId) -> bool,
     ) -> Vec<(u64, (FrameworkId, AgentId))> {
-        self.inverse
-            .0
-            .extract_if(.., |_, (framework, agent)| selects(framework, agent))
-            .collect()
+        let mut removed = Vec::new();
+        self.inverse.0.retain(|number, (framework, agent)| {
+            let is_selected = selects(framework, agent);
+            if is_selected {
+                removed.push((*number, (framework.clone(), agent.clone())));
+            }
+            !is_selected
+        });
+        removed
     }
 
     pub(in super::super) fn rescind_inverse_event(&self, number: u64) -> scheduler::Event {

@@ -6,6 +6,7 @@ use allotment_allocator::{Grant, Pending};
 use allotment_proto::allot;
 use allotment_types::{AgentId, FrameworkId, Role};
 
+use crate::core::demand::DemandStatementError;
 use crate::core::demand::{self, PlanningView, Victim};
 use crate::core::offers::Outgoing;
 use crate::core::out::About;
@@ -38,7 +39,7 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         statement: allot::DemandStatement,
-    ) -> Result<(), String> {
+    ) -> Result<(), DemandStatementError> {
         let statement =
             self.demand
                 .read_statement(self.tables(), &*self.allocator, id, statement)?;

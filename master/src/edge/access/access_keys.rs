@@ -11,6 +11,7 @@ use tonic::Status;
 
 use super::super::clock::now;
 use super::AccessService;
+use super::failed_precondition;
 use super::gate::{Call, denied};
 use crate::access::{Access, oidc};
 
@@ -64,7 +65,7 @@ impl AccessService {
         let id = format!("AL{}", random_hex(9).map_err(internal)?.to_uppercase());
         let secret = random_hex(20).map_err(internal)?;
         call.about(format!("access key {id} of {owner:.128}"));
-        let seal = self.keys.seal().map_err(Status::failed_precondition)?;
+        let seal = self.keys.seal().map_err(failed_precondition)?;
         let sealed = seal.close(&sealed_name(&id), secret.as_bytes());
         let record = AccessKeyRecord {
             view: AccessKeyView {
@@ -81,7 +82,7 @@ impl AccessService {
                 access.certified(identity).map_err(denied)?;
             }
             let added = access.add_access_key(record.clone());
-            Ok((added.map_err(Status::failed_precondition)?, true))
+            Ok((added.map_err(failed_precondition)?, true))
         };
         self.core.update(add).await?;
         Ok(CreatedAccessKey { id, secret, owner })

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use allotment_proto::allot::AuthorityRecord;
+use allotment_security::authority::AuthorityError;
 use allotment_security::authority::LEAF_LIFE;
 use allotment_security::credentials::{Key, Material};
 use allotment_security::sealed::Seal;
@@ -20,13 +21,35 @@ use tracing::{info, warn};
 
 use super::super::clock::now;
 use super::super::replica::View;
+use super::failed_precondition;
 use super::{AccessService, service};
 use crate::access::{ADMIN, Access};
+use crate::edge::RegistryError;
 
 /// The administrator's credentials, beside the registry.
 pub(in super::super) const ADMIN_FILE: &str = "admin.pem";
 /// How often certificates are looked at.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Why the cluster's sealing key or CA is unavailable.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::edge) enum ClusterKeyError {
+    #[error("this standalone master has no secret; restart it with --secure, which creates one")]
+    NoSecret,
+    #[error("cannot derive a key from the secret")]
+    KeyDerivation,
+    #[error("this cluster is not secured and has no CA; run `allot secure begin` to create one")]
+    NoCa,
+    #[error(
+        "cannot decrypt the CA's key with this master's `secret`; restore the file that the \
+         masters had when the CA was created"
+    )]
+    WrongSecret,
+    #[error(transparent)]
+    Authority(#[from] AuthorityError),
+    #[error("{error}: {}", allotment_client::channel::innermost(.error))]
+    CreateSecret { error: Box<RegistryError> },
+}
 
 /// What opens the authority's key.
 #[derive(Debug, Clone)]
@@ -44,46 +67,43 @@ fn sealed_name(id: &str) -> String {
 
 impl Keys {
     /// As [`Self::seal`], but a master without a secret creates one.
-    pub(super) async fn seal_or_make(&self) -> Result<Seal, String> {
+    pub(super) async fn seal_or_make(&self) -> Result<Seal, ClusterKeyError> {
         if self.secret.is_none() {
             let (folder, made) = &*self.made;
             let make = async || super::super::folder::create_secret(folder);
             let made = made.get_or_try_init(make).await;
-            made.map_err(|error| {
-                format!("{error}: {}", allotment_client::channel::innermost(&error))
+            made.map_err(|error| ClusterKeyError::CreateSecret {
+                error: Box::new(error),
             })?;
         }
         self.seal()
     }
 
-    pub(super) fn seal(&self) -> Result<Seal, String> {
-        let secret = self.secret.as_ref().or_else(|| self.made.1.get()).ok_or(
-            "this standalone master has no secret; restart it with --secure, which creates one",
-        )?;
-        Seal::of(secret).ok_or_else(|| "cannot derive a key from the secret".to_owned())
+    pub(super) fn seal(&self) -> Result<Seal, ClusterKeyError> {
+        let secret = self
+            .secret
+            .as_ref()
+            .or_else(|| self.made.1.get())
+            .ok_or(ClusterKeyError::NoSecret)?;
+        Seal::of(secret).ok_or(ClusterKeyError::KeyDerivation)
     }
 
     /// The authority that signs.
-    pub(super) fn open(&self, access: &Access) -> Result<Authority, String> {
+    pub(super) fn open(&self, access: &Access) -> Result<Authority, ClusterKeyError> {
         let record = access.authorities().first();
-        let record = record.ok_or(
-            "this cluster is not secured and has no CA; run `allot secure begin` to create one",
-        )?;
+        let record = record.ok_or(ClusterKeyError::NoCa)?;
         let key = self.seal()?.open(&sealed_name(&record.id), &record.key);
-        let key = key.ok_or(
-            "cannot decrypt the CA's key with this master's `secret`; restore the file that the \
-             masters had when the CA was created",
-        )?;
-        Authority::open(&record.id, &record.certificate, &key).map_err(|error| error.to_string())
+        let key = key.ok_or(ClusterKeyError::WrongSecret)?;
+        Authority::open(&record.id, &record.certificate, &key).map_err(ClusterKeyError::Authority)
     }
 
     /// Another authority, for which the one that signs vouches.
-    pub(super) fn make(&self, access: &Access) -> Result<AuthorityRecord, String> {
-        let next = Authority::make(now()).map_err(|error| error.to_string())?;
+    pub(super) fn make(&self, access: &Access) -> Result<AuthorityRecord, ClusterKeyError> {
+        let next = Authority::make(now())?;
         let vouched = if access.is_secured() {
             let signs = self.open(access)?;
             let vouched = signs.vouch_for(&next, now());
-            Some(vouched.map_err(|error| error.to_string())?.to_vec().into())
+            Some(vouched?.to_vec().into())
         } else {
             None
         };
@@ -95,14 +115,14 @@ pub(super) fn seal_authority(
     keys: &Keys,
     authority: &Authority,
     vouched: Option<bytes::Bytes>,
-) -> Result<AuthorityRecord, String> {
+) -> Result<AuthorityRecord, ClusterKeyError> {
     let sealed = keys
         .seal()?
         .close(&sealed_name(authority.id()), authority.key());
     Ok(AuthorityRecord {
         id: authority.id().to_owned(),
         certificate: authority.certificate().to_vec().into(),
-        key: sealed.map_err(|error| error.to_string())?.into(),
+        key: sealed?.into(),
         vouched,
         made_at: now().as_millis() / 1000,
         certified: Vec::new(),
@@ -170,7 +190,7 @@ impl Keeper {
             if access.is_secured() {
                 return Ok(((), false));
             }
-            *access = service::first(keys, !is_young).map_err(Status::failed_precondition)?;
+            *access = service::first(keys, !is_young).map_err(failed_precondition)?;
             Ok(((), true))
         });
         begun.await?;
@@ -229,7 +249,11 @@ impl Keeper {
         name: &str,
         hosts: &[String],
     ) -> Result<Material, String> {
-        let authority = self.service.keys.open(access)?;
+        let authority = self
+            .service
+            .keys
+            .open(access)
+            .map_err(|error| error.to_string())?;
         let key = Key::make().map_err(|error| error.to_string())?;
         let identity = Identity {
             cluster: self.service.keys.cluster.clone(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use allotment_client::channel::innermost;
 use allotment_proto::allot::{AuditRecord, IssuerRecord, LoginRequest, LoginStep, TrustIssuer};
 use allotment_security::Kind;
+use allotment_security::authority::AuthorityError;
 use allotment_security::authority::random_hex;
 use bytes::Bytes;
 use oauth2::basic::{
@@ -26,8 +27,10 @@ use tonic::Status;
 
 use super::super::clock::now;
 use super::AccessService;
+use super::failed_precondition;
 use super::gate::denied;
-use super::providers::Web;
+use super::keeper::ClusterKeyError;
+use super::providers::{ProviderRequestError, Web};
 use crate::access::jwt::{self, Purpose};
 use crate::access::oidc::SESSION;
 
@@ -35,6 +38,19 @@ use crate::access::oidc::SESSION;
 static PENDING: Semaphore = Semaphore::const_new(100);
 /// How long a user has to complete a login.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Why an OpenID provider cannot be added.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TrustProviderError {
+    #[error("{cause}; check the URL and --ca-file, or give the keys with --keys")]
+    FetchKeys { cause: ProviderRequestError },
+    #[error(transparent)]
+    Client(#[from] ProviderRequestError),
+    #[error(transparent)]
+    Key(#[from] ClusterKeyError),
+    #[error(transparent)]
+    Seal(#[from] AuthorityError),
+}
 
 #[derive(Debug, Clone, Deserialize, Serialize)]
 struct IdToken {
@@ -103,21 +119,19 @@ impl AccessService {
     pub(super) async fn prepare_trust(
         &self,
         trust: &mut TrustIssuer,
-    ) -> Result<Option<Bytes>, String> {
+    ) -> Result<Option<Bytes>, TrustProviderError> {
         let options = trust.options.get_or_insert_default();
         options.discovery = Some(trust.keys.is_empty());
         if options.discovery() {
             let keys = Web::new(options)?.keys(&trust.issuer).await;
-            trust.keys = keys.map_err(|why| {
-                format!("{why}; check the URL and --ca-file, or give the keys with --keys")
-            })?;
+            trust.keys = keys.map_err(|cause| TrustProviderError::FetchKeys { cause })?;
         }
         let Some(secret) = trust.client_secret.take() else {
             return Ok(None);
         };
         let seal = self.keys.seal()?;
         let sealed = seal.close(&sealed_name(&trust.issuer), secret.as_bytes());
-        Ok(Some(sealed.map_err(|error| error.to_string())?.into()))
+        Ok(Some(sealed?.into()))
     }
 
     /// The provider to log in with. It must be named if several allow logins.
@@ -150,9 +164,9 @@ impl AccessService {
             Status::resource_exhausted("too many logins are in progress; try again in a minute")
         })?;
         let options = jwt::options(&record);
-        let web = Web::new(options).map_err(Status::failed_precondition)?;
+        let web = Web::new(options).map_err(failed_precondition)?;
         let found = web.discover(&record.issuer).await;
-        let found = found.map_err(Status::failed_precondition)?;
+        let found = found.map_err(failed_precondition)?;
         let token = TokenUrl::new(found.token_endpoint.unwrap_or_default());
         let browser = found.authorization_endpoint.map(AuthUrl::new);
         let device = (found.device_authorization_endpoint).map(DeviceAuthorizationUrl::new);
@@ -161,7 +175,7 @@ impl AccessService {
             .set_auth_uri_option(browser.and_then(Result::ok))
             .set_device_authorization_url_option(device.and_then(Result::ok));
         if let Some(sealed) = &record.client_secret {
-            let seal = self.keys.seal().map_err(Status::failed_precondition)?;
+            let seal = self.keys.seal().map_err(failed_precondition)?;
             let secret = seal.open(&sealed_name(&record.issuer), sealed);
             let secret = secret.ok_or_else(|| {
                 Status::failed_precondition(

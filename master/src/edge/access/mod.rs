@@ -226,3 +226,8 @@ pub(super) fn known(peer: &Peer) -> Option<&Identity> {
         Certified::Nobody => None,
     }
 }
+
+/// Converts an error to the gRPC status `FAILED_PRECONDITION`.
+fn failed_precondition(error: impl std::error::Error) -> tonic::Status {
+    tonic::Status::failed_precondition(error.to_string())
+}

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use super::super::clock::now;
 use crate::access::jwt::{self, Claims, Invalid, Purpose};
-use crate::access::oidc::check_url;
+use crate::access::oidc::{ProviderUrlError, check_url};
 
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// After this time keys are fetched again, so that a withdrawn key stops working.
@@ -24,27 +24,56 @@ const KEYS_MAX_AGE: Duration = Duration::from_secs(600);
 /// Anyone can send a token with an unknown key. That causes at most one fetch in this time.
 const FETCH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Why a request to an OpenID provider failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProviderRequestError {
+    #[error("the provider's CA certificate is invalid: {error}")]
+    InvalidCa { error: rustls::Error },
+    #[error("the master cannot reach {url}: {cause}")]
+    Unreachable { url: String, cause: String },
+    #[error("{url} responds with HTTP {status}")]
+    HttpStatus {
+        url: String,
+        status: http::StatusCode,
+    },
+    #[error("{url} is not a discovery document: {error}")]
+    InvalidDiscovery {
+        url: String,
+        error: serde_json::Error,
+    },
+    #[error("the provider at {issuer} reports its issuer as {reported:.200}; use exactly that URL")]
+    WrongIssuer { issuer: String, reported: String },
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+    #[error(transparent)]
+    Request(#[from] http::Error),
+    #[error(transparent)]
+    Url(#[from] ProviderUrlError),
+    #[error(transparent)]
+    KeySet(#[from] jwt::KeySetError),
+}
+
 /// An HTTP client that follows no redirects and bounds its responses.
 #[derive(Debug, Clone)]
 pub(super) struct Web(Pool);
 
 impl Web {
-    pub(super) fn new(options: &IssuerOptions) -> Result<Self, String> {
+    pub(super) fn new(options: &IssuerOptions) -> Result<Self, ProviderRequestError> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         for certificate in &options.ca_certificates {
             let added = roots.add(certificate.to_vec().into());
-            added.map_err(|error| format!("the provider's CA certificate is invalid: {error}"))?;
+            added.map_err(|error| ProviderRequestError::InvalidCa { error })?;
         }
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ClientConfig::builder_with_provider(provider);
         let config = config.with_safe_default_protocol_versions();
-        let config = config.map_err(|error| error.to_string())?;
+        let config = config?;
         let config = config.with_root_certificates(roots).with_no_client_auth();
         Ok(Self(Pool::of_web(config)))
     }
 
-    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, String> {
+    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, ProviderRequestError> {
         let url = request.uri().to_string();
         check_url(&url)?;
         let agent = http::HeaderValue::from_static("allotment");
@@ -60,40 +89,42 @@ impl Web {
         };
         let answer = tokio::time::timeout(TIMEOUT, exchange).await;
         let answer = answer.unwrap_or_else(|_| Err("timed out".to_owned()));
-        answer.map_err(|why| format!("the master cannot reach {url}: {why}"))
+        answer.map_err(|cause| ProviderRequestError::Unreachable { url, cause })
     }
 
-    async fn get(&self, url: &str) -> Result<String, String> {
+    async fn get(&self, url: &str) -> Result<String, ProviderRequestError> {
         check_url(url)?;
         let request = http::Request::get(url).body(Vec::new());
-        let response = self
-            .send(request.map_err(|error| error.to_string())?)
-            .await?;
+        let response = self.send(request?).await?;
         if !response.status().is_success() {
-            return Err(format!("{url} responds with HTTP {}", response.status()));
+            return Err(ProviderRequestError::HttpStatus {
+                url: url.to_owned(),
+                status: response.status(),
+            });
         }
         Ok(String::from_utf8_lossy(response.body()).into_owned())
     }
 
     /// Reads a provider's discovery document.
-    pub(super) async fn discover(&self, issuer: &str) -> Result<Metadata, String> {
+    pub(super) async fn discover(&self, issuer: &str) -> Result<Metadata, ProviderRequestError> {
         let base = issuer.trim_end_matches('/');
         let url = format!("{base}/.well-known/openid-configuration");
         let metadata: Metadata = serde_json::from_str(&self.get(&url).await?)
-            .map_err(|error| format!("{url} is not a discovery document: {error}"))?;
+            .map_err(|error| ProviderRequestError::InvalidDiscovery { url, error })?;
         if metadata.issuer != issuer {
-            return Err(format!(
-                "the provider at {issuer} reports its issuer as {:.200}; use exactly that URL",
-                metadata.issuer
-            ));
+            return Err(ProviderRequestError::WrongIssuer {
+                issuer: issuer.to_owned(),
+                reported: metadata.issuer,
+            });
         }
         Ok(metadata)
     }
 
     /// Fetches a provider's current signing keys.
-    pub(super) async fn keys(&self, issuer: &str) -> Result<String, String> {
+    pub(super) async fn keys(&self, issuer: &str) -> Result<String, ProviderRequestError> {
         let keys = self.get(&self.discover(issuer).await?.jwks_uri).await?;
-        jwt::check_keys(&keys).map(|_| keys)
+        jwt::check_keys(&keys)?;
+        Ok(keys)
     }
 }
 

@@ -10,6 +10,7 @@ use tonic::{Request, Response, Status};
 use super::super::clock::now;
 use super::super::grpc::mismatch;
 use super::AccessService;
+use super::failed_precondition;
 use super::gate::Call;
 use crate::access::NAMESPACE;
 use crate::access::rotation::Issued;
@@ -46,7 +47,7 @@ impl Provisioning for AccessService {
         let (fresh, by) = (self.fresh(&change).await?, call.caller.to_string());
         let admitted = self.core.update(|access| {
             let admitted = access.admit_machine(&machine, seconds, &by, now(), fresh.clone());
-            Ok((admitted.map_err(Status::failed_precondition)?, true))
+            Ok((admitted.map_err(failed_precondition)?, true))
         });
         admitted.await?;
         let token = Some(self.token(&change, fresh.token));

@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::super::grpc::mismatch;
 use super::AccessService;
+use super::failed_precondition;
 use crate::access::oidc::SESSION;
 use crate::access::rotation::{Census, Issued, PREFIX};
 use crate::access::{Access, NAMESPACE};
@@ -164,5 +165,5 @@ pub(super) fn prepare(access: &mut Access, change: &Change, census: &Census) -> 
         Change::ForceRetire(id) => access.prepare_retirement(id, true, census),
         _ => Ok(()),
     };
-    prepared.map_err(Status::failed_precondition)
+    prepared.map_err(failed_precondition)
 }

@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status};
 use super::super::clock::now;
 use super::super::grpc::mismatch;
 use super::AccessService;
+use super::failed_precondition;
 use super::gate::Call;
 use crate::access::SECRETS_NAMESPACE;
 use crate::core::{Reply, Request as Asked};
@@ -137,7 +138,7 @@ impl Secrets for AccessService {
         }
         self.check_room(&path, value.len()).await?;
         let seal = self.keys.seal_or_make().await;
-        let seal = seal.map_err(Status::failed_precondition)?;
+        let seal = seal.map_err(failed_precondition)?;
         let sealed = seal.close(&sealed_name(&path), &value);
         let view = SecretView {
             path: path.clone(),

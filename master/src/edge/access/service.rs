@@ -17,8 +17,9 @@ use super::super::grpc::{CoreService, mismatch, stopping};
 use super::super::replica::View;
 use super::audit::READ_MAX;
 use super::call::expiry_check;
+use super::failed_precondition;
 use super::gate::{Call, denied};
-use super::keeper::{Keys, seal_authority};
+use super::keeper::{ClusterKeyError, Keys, seal_authority};
 use super::passwords::hash_password;
 use super::{Security, known};
 use crate::access::change::{Done, Fresh};
@@ -49,7 +50,7 @@ impl AccessService {
     /// The authority that signs, with its key.
     fn authority(&self) -> Result<Authority, Status> {
         let access = &self.security.published().access;
-        self.keys.open(access).map_err(Status::failed_precondition)
+        self.keys.open(access).map_err(failed_precondition)
     }
 
     /// A certificate of the authority that signs.
@@ -60,10 +61,7 @@ impl AccessService {
         public_key: &[u8],
         hosts: &[String],
     ) -> Result<allot::Enrolled, Status> {
-        let authority = self
-            .keys
-            .open(access)
-            .map_err(Status::failed_precondition)?;
+        let authority = self.keys.open(access).map_err(failed_precondition)?;
         let identity = Identity {
             cluster: self.keys.cluster.clone(),
             kind,
@@ -131,10 +129,7 @@ impl AccessService {
             }
             Change::Secure(_) | Change::Rotate(_) => {
                 let access = &self.security.published().access;
-                let made = self
-                    .keys
-                    .make(access)
-                    .map_err(Status::failed_precondition)?;
+                let made = self.keys.make(access).map_err(failed_precondition)?;
                 fresh.authority = Some(made);
             }
             Change::Require(_) => {
@@ -364,7 +359,7 @@ impl AccessApi for AccessService {
             }
             let name = asked.name.as_deref();
             let let_in = access.with_master(made, kind, name, now());
-            changed |= let_in.map_err(Status::permission_denied)?;
+            changed |= let_in.map_err(|error| Status::permission_denied(error.to_string()))?;
             let name = name.filter(|_| kind == Kind::Program);
             Ok(((kind, name.map(ToOwned::to_owned)), changed))
         };
@@ -456,7 +451,7 @@ impl AccessApi for AccessService {
         let mut fresh = self.fresh(&change).await?;
         if let Change::TrustIssuer(trust) = &mut change {
             let sealed = self.prepare_trust(trust).await;
-            fresh.client_secret = sealed.map_err(Status::failed_precondition)?;
+            fresh.client_secret = sealed.map_err(failed_precondition)?;
         }
         let census = self.census_for(&change).await?;
         let by = call.caller.to_string();
@@ -466,7 +461,7 @@ impl AccessApi for AccessService {
             .update(|access| {
                 super::rotation::prepare(access, &change, &census)?;
                 let done = access.change(change.clone(), &by, now(), fresh.clone());
-                Ok((done.map_err(Status::failed_precondition)?, true))
+                Ok((done.map_err(failed_precondition)?, true))
             })
             .await?;
         Ok(Response::new(allot::ChangeAccessResponse {
@@ -712,8 +707,8 @@ fn view(access: &Access, clear: Vec<allot::ClearView>, masters: &str) -> allot::
 }
 
 /// For whoever makes the first table.
-pub(super) fn first(keys: &Keys, takes_anybody: bool) -> Result<Access, String> {
-    let authority = Authority::make(now()).map_err(|error| error.to_string())?;
+pub(super) fn first(keys: &Keys, takes_anybody: bool) -> Result<Access, ClusterKeyError> {
+    let authority = Authority::make(now())?;
     let record = seal_authority(keys, &authority, None)?;
     Ok(Access::begin(record, takes_anybody))
 }

@@ -43,8 +43,11 @@ pub(super) async fn subscribe(
 ) -> Result<Response, Failure> {
     let (outbox, changes, _) = outbox(Bound::PEER);
     let observe = |query| {
-        api.core()
-            .exchange(|answer| Event::Observe(query, outbox, answer))
+        api.core().exchange(|answer| Event::Observe {
+            query,
+            outbox,
+            answer,
+        })
     };
     let interval = api.heartbeat_interval;
     let encode = move |state| {

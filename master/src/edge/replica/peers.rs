@@ -41,6 +41,18 @@ const RETRY: ExponentialBackoff =
 /// A peer whose machine is gone is noticed although nothing ends the connection.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
+/// Why a connection to another master failed.
+#[derive(Debug, thiserror::Error)]
+pub(in super::super) enum MasterConnectError {
+    #[error("{address:?} is not a valid host:port: {error}")]
+    InvalidAddress {
+        address: String,
+        error: tonic::transport::Error,
+    },
+    #[error("cannot reach master {address}: {cause}")]
+    Unreachable { address: String, cause: String },
+}
+
 /// What a master says of itself with every stream.
 #[derive(Debug, Clone)]
 pub(in super::super) struct Credentials {
@@ -100,9 +112,12 @@ impl Credentials {
 pub(in super::super) async fn connect(
     address: &str,
     line: &Line,
-) -> Result<MastersClient<Channel>, String> {
+) -> Result<MastersClient<Channel>, MasterConnectError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|error| format!("{address:?} is not a valid host:port: {error}"))?
+        .map_err(|error| MasterConnectError::InvalidAddress {
+            address: address.to_owned(),
+            error,
+        })?
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)
@@ -116,7 +131,10 @@ pub(in super::super) async fn connect(
     }
     let channel = connected.map_err(|error| {
         let cause = allotment_client::channel::innermost(&error);
-        format!("cannot reach master {address}: {cause}")
+        MasterConnectError::Unreachable {
+            address: address.to_owned(),
+            cause,
+        }
     })?;
     Ok(MastersClient::new(channel))
 }
@@ -270,7 +288,7 @@ impl PeerTask {
     ) -> Result<(), (bool, String)> {
         let client = connect(&self.address, &self.credentials.line)
             .await
-            .map_err(|e| (false, e))?;
+            .map_err(|e| (false, e.to_string()))?;
         let (frames, outgoing) = mpsc::channel(64);
         let mut request = Request::new(ReceiverStream::new(outgoing));
         self.credentials.sign(&mut request, Some(self.id));
@@ -324,7 +342,9 @@ impl PeerTask {
 
     async fn send_snapshot(self, message: allot::RaftMessage) {
         let sent = async {
-            let mut client = connect(&self.address, &self.credentials.line).await?;
+            let mut client = connect(&self.address, &self.credentials.line)
+                .await
+                .map_err(|error| error.to_string())?;
             let mut request = Request::new(stream::iter(cut(&message)));
             self.credentials.sign(&mut request, Some(self.id));
             let refused = |status: Status| status.message().to_owned();

@@ -225,7 +225,7 @@ impl ReplicaLoop {
                 credentials.sign(&mut request, None);
                 let told = match connect(&leader, &credentials.line).await {
                     Ok(mut client) => client.join(request).await.map_err(|s| s.to_string()),
-                    Err(error) => Err(error),
+                    Err(error) => Err(error.to_string()),
                 };
                 if let Err(reason) = told {
                     warn!(%leader, %reason, "the leader did not accept this master's new address");

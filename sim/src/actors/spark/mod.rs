@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 pub(crate) use self::driver::Job;
 use self::driver::{Ask, Driver};
 use super::framework::Deed;
+use crate::error::{BrokenInvariant, broken};
 use crate::faults::CrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 use crate::rng;
@@ -98,7 +99,7 @@ impl Spark {
         .min()
     }
 
-    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, String> {
+    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         while self.script.front().is_some_and(|job| job.at <= now)
             && let Some(job) = self.script.pop_front()
         {
@@ -142,7 +143,11 @@ impl Spark {
         self.step(now, Input::Plan(plan));
     }
 
-    pub(crate) fn on_event(&mut self, now: Timestamp, event: &Event) -> Result<Vec<Deed>, String> {
+    pub(crate) fn on_event(
+        &mut self,
+        now: Timestamp,
+        event: &Event,
+    ) -> Result<Vec<Deed>, BrokenInvariant> {
         let mut event = event.clone();
         if let Event::Update(update) = &mut event {
             match update.state {
@@ -161,7 +166,7 @@ impl Spark {
         self.flush(now)
     }
 
-    pub(crate) fn on_stored(&mut self, now: Timestamp) -> Result<Vec<Deed>, String> {
+    pub(crate) fn on_stored(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         if self.die_at == Some(CrashPoint::AfterSync) {
             return Ok(vec![Deed::Die]);
         }
@@ -178,7 +183,7 @@ impl Spark {
     }
 
     /// Hands the drivers' requests in, and writes or performs what follows.
-    fn flush(&mut self, now: Timestamp) -> Result<Vec<Deed>, String> {
+    fn flush(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         for (driver, ask) in std::mem::take(&mut self.outbox) {
             self.last_request += 1;
             if ask == Ask::Watch {
@@ -209,7 +214,11 @@ impl Spark {
         Ok(deeds)
     }
 
-    fn perform(&mut self, now: Timestamp, effects: Vec<Effect>) -> Result<Vec<Deed>, String> {
+    fn perform(
+        &mut self,
+        now: Timestamp,
+        effects: Vec<Effect>,
+    ) -> Result<Vec<Deed>, BrokenInvariant> {
         let mut deeds = Vec::new();
         for effect in effects {
             match effect {
@@ -218,7 +227,7 @@ impl Spark {
                 Effect::Answer(id, answer) => self.on_answer(id, &answer)?,
                 Effect::Tell(id, lines) => {
                     for event in serde_json::Deserializer::from_slice(&lines).into_iter() {
-                        self.on_told(now, id, &event.map_err(|error| error.to_string())?)?;
+                        self.on_told(now, id, &event.map_err(|error| broken!("{error}"))?)?;
                     }
                 }
                 // Nobody asks why here.
@@ -228,7 +237,7 @@ impl Spark {
         Ok(deeds)
     }
 
-    fn on_answer(&mut self, id: RequestId, answer: &Answer) -> Result<(), String> {
+    fn on_answer(&mut self, id: RequestId, answer: &Answer) -> Result<(), BrokenInvariant> {
         match (self.asked.remove(&id), answer.status) {
             (Some((driver, Ask::List)), 200) => {
                 if let Some((driver, pods)) = self
@@ -241,18 +250,23 @@ impl Spark {
                 Ok(())
             }
             (_, 200 | 201) | (Some((_, Ask::Delete(_))), 404) => Ok(()),
-            (asked, _) => Err(format!(
+            (asked, _) => Err(broken!(
                 "Spark's requests succeed: {asked:?} got the response {}",
                 answer.body
             )),
         }
     }
 
-    fn on_told(&mut self, now: Timestamp, watch: RequestId, event: &Value) -> Result<(), String> {
+    fn on_told(
+        &mut self,
+        now: Timestamp,
+        watch: RequestId,
+        event: &Value,
+    ) -> Result<(), BrokenInvariant> {
         let pod = &event["object"];
         let name = pod["metadata"]["name"].as_str().unwrap_or_default();
         if pod["status"]["phase"] == "Failed" && !self.failed.contains(name) {
-            return Err(format!(
+            return Err(broken!(
                 "executors lost to the cluster do not count as job failures: Spark was notified \
                  that {name} failed ({})",
                 pod["status"]["message"]
@@ -273,12 +287,12 @@ impl Spark {
         &mut self,
         now: Timestamp,
         registry: &Registry,
-    ) -> Result<Option<FrameworkId>, String> {
+    ) -> Result<Option<FrameworkId>, BrokenInvariant> {
         let entries = registry.store.get(NAME).into_iter().flatten();
         let entries = entries.map(|(key, entry)| (key.to_string(), entry.value.to_vec()));
         let (role, seed) = (self.role.clone(), self.rng.u64(..));
         self.core = Framework::load((), Start { role, seed, now }, entries.collect())
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| broken!("{error}"))?;
         (self.queued, self.writing, self.die_at) = (Effects::none(), None, None);
         self.outbox.extend(
             std::mem::take(&mut self.watches)
@@ -290,12 +304,12 @@ impl Spark {
         Ok(self.core.framework().cloned())
     }
 
-    pub(crate) fn check_settled(&self) -> Result<(), String> {
+    pub(crate) fn check_settled(&self) -> Result<(), BrokenInvariant> {
         let stats = self.core.stats();
         if self.n_unfinished() + stats.applications + stats.waiting + stats.running == 0 {
             return Ok(());
         }
-        Err(format!(
+        Err(broken!(
             "Spark's jobs finish and leave nothing behind: {} are not done, and the status is \
              {stats:?}",
             self.n_unfinished()
@@ -318,7 +332,7 @@ fn commit(records: Vec<Record>) -> Deed {
 }
 
 /// Nothing is launched that another process would take for waiting, and launch again.
-pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), String> {
+pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), BrokenInvariant> {
     for task in launched {
         let key = format!("pod/default/{}", task.name);
         let kept = registry
@@ -326,7 +340,7 @@ pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), S
             .get(NAME)
             .and_then(|entries| entries.get(key.as_str()));
         if !kept.is_some_and(|pod| String::from_utf8_lossy(&pod.value).contains(task.id.as_str())) {
-            return Err(format!(
+            return Err(broken!(
                 "nothing is sent before it is durable: spark launches task {}, which is not in \
                  the store",
                 task.id
@@ -336,7 +350,7 @@ pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), S
     Ok(())
 }
 
-fn request(driver: usize, ask: Ask, role: &Role) -> Result<Request, String> {
+fn request(driver: usize, ask: Ask, role: &Role) -> Result<Request, BrokenInvariant> {
     let app = format!("app{driver}");
     let mut path = "/api/v1/namespaces/default/pods".to_owned();
     let mut body = Value::Null;
@@ -373,5 +387,5 @@ fn request(driver: usize, ask: Ask, role: &Role) -> Result<Request, String> {
         role,
     );
     read.map(|(scope, action)| Request::Spark(scope, action))
-        .map_err(|refused| refused.body.to_string())
+        .map_err(|refused| broken!("{}", refused.body))
 }

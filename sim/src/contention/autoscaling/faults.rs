@@ -95,7 +95,10 @@ fn run(seed: u64) {
     let lost = cut.find(|run| !reclaimed.contains(&run.agent));
     assert!(lost.is_none(), "seed {seed}: {lost:?}");
     for (name, ..) in POOLS {
-        site.request(Request::Remove(name.to_owned(), Removal::Graceful));
+        site.request(Request::Remove {
+            name: name.to_owned(),
+            removal: Removal::Graceful,
+        });
     }
     site.until(10.0, |site| site.store.is_empty());
 }

@@ -292,7 +292,10 @@ fn a_new_shape_and_a_removal_let_running_tasks_finish() {
     site.cluster
         .submit(&Kind::Job.of("b", 1, 8).lasting(200, false));
     site.expect_start("b", 1, 20.0);
-    site.request(Request::Remove("std".to_owned(), Removal::Graceful));
+    site.request(Request::Remove {
+        name: "std".to_owned(),
+        removal: Removal::Graceful,
+    });
     site.expect_zero(230.0);
     site.until(10.0, |site| site.store.is_empty());
     assert_eq!(site.outcomes(), (3, 0));
@@ -317,12 +320,18 @@ fn an_agent_with_a_persistent_volume_stays_until_its_removal_is_forced() {
     site.cluster.put_app(&Work { count: 0, ..app }, "");
     site.pass(200.0);
     assert_eq!(site.cluster.named("cautious").count(), 0);
-    site.request(Request::Remove("std".to_owned(), Removal::Graceful));
+    site.request(Request::Remove {
+        name: "std".to_owned(),
+        removal: Removal::Graceful,
+    });
     site.pass(100.0);
     assert_eq!(
         site.view("std").machines[0].reason,
         "it is kept for 1 persistent volume"
     );
-    site.request(Request::Remove("std".to_owned(), Removal::Force));
+    site.request(Request::Remove {
+        name: "std".to_owned(),
+        removal: Removal::Force,
+    });
     site.expect_zero(20.0);
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use allotment_pools::core::Target;
+use allotment_pools::core::{ProviderCallError, ProviderMachineId, Target};
 use allotment_proto::attributes::Attributes;
 use allotment_proto::pools::{EPHEMERAL, MACHINE, POOL};
-use allotment_providers::contract::{Listed, Machine, State};
+use allotment_providers::contract::{Listed, Machine, State, Verb};
 
 use crate::contention::cluster::Cluster;
 
@@ -52,7 +52,7 @@ impl Provider {
         now: f64,
         target: &Target,
         machine: &Machine,
-    ) -> Result<String, String> {
+    ) -> Result<ProviderMachineId, ProviderCallError> {
         assert!(
             self.starts.iter().all(|(.., name)| *name != machine.name),
             "{} again",
@@ -62,7 +62,7 @@ impl Provider {
             .push((now, target.pool.clone(), machine.name.clone()));
         let behaviour = &self.behaviours[&target.pool];
         if behaviour.rejects_starts {
-            return Err("out of capacity".to_owned());
+            return Err(failed(Verb::Start, "out of capacity"));
         }
         for _ in 0..=usize::from(behaviour.duplicates) {
             self.instances.push(Instance {
@@ -74,15 +74,15 @@ impl Provider {
             });
         }
         match behaviour.loses_responses {
-            true => Err("timed out".to_owned()),
-            false => Ok((self.instances.len() - 1).to_string()),
+            true => Err(failed(Verb::Start, "timed out")),
+            false => Ok(ProviderMachineId((self.instances.len() - 1).to_string())),
         }
     }
 
-    pub(super) fn list(&self, now: f64, target: &Target) -> Result<Vec<Listed>, String> {
+    pub(super) fn list(&self, now: f64, target: &Target) -> Result<Vec<Listed>, ProviderCallError> {
         let behaviour = &self.behaviours[&target.pool];
         if behaviour.fails_listings {
-            return Err("rate limit exceeded".to_owned());
+            return Err(failed(Verb::List, "rate limit exceeded"));
         }
         let listed = self.alive(&target.pool).map(|(id, instance)| {
             let is_queued = now < instance.requested + behaviour.queue_seconds;
@@ -105,9 +105,9 @@ impl Provider {
         cluster: &mut Cluster,
         target: &Target,
         id: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProviderCallError> {
         if self.behaviours[&target.pool].fails_stops {
-            return Err("internal error".to_owned());
+            return Err(failed(Verb::Stop, "internal error"));
         }
         self.end(cluster, id.parse().unwrap(), true);
         Ok(())
@@ -165,5 +165,13 @@ impl Provider {
                 instance.agent = Some((now, agent));
             }
         }
+    }
+}
+
+fn failed(verb: Verb, message: &str) -> ProviderCallError {
+    ProviderCallError::CommandFailed {
+        provider: "simulated".to_owned(),
+        verb,
+        message: message.to_owned(),
     }
 }

@@ -71,7 +71,10 @@ impl Site {
 
     /// Adds or replaces a pool, whose machines boot in 10 s unless the test changes that.
     pub(super) fn pool(&mut self, name: &str, spec: Spec) -> &mut Behaviour {
-        self.request(pools::Request::Replace(name.to_owned(), Box::new(spec)));
+        self.request(pools::Request::Replace {
+            name: name.to_owned(),
+            spec: Box::new(spec),
+        });
         let behaviour = self.provider.behaviours.entry(name.to_owned());
         behaviour.or_insert_with(|| Behaviour {
             boot_seconds: 10.0,
@@ -101,7 +104,11 @@ impl Site {
     fn perform(&mut self, effect: Effect) -> Option<Notice> {
         let now = self.cluster.now();
         Some(match effect {
-            Effect::Sync(_) if self.is_cut_off => Notice::Synced(Err("no route".to_owned())),
+            Effect::Sync(_) if self.is_cut_off => {
+                Notice::Synced(Err(pools::ProvisioningCallError {
+                    message: "no route".to_owned(),
+                }))
+            }
             Effect::Sync(request) => match self.cluster.ask(Request::SyncPools(request.into())) {
                 Reply::Pools(view) => Notice::Synced(Ok(view)),
                 other => panic!("{other:?}"),
@@ -112,18 +119,32 @@ impl Site {
                 machine,
                 ..
             } => {
-                let id = self.provider.start(now, &target, &machine);
-                Notice::Started(target.owner, number, id)
+                let result = self.provider.start(now, &target, &machine);
+                Notice::Started {
+                    owner: target.owner,
+                    number,
+                    result,
+                }
             }
             Effect::List(target) => {
-                let listed = self.provider.list(now, &target);
-                Notice::Listed(target.owner, listed)
+                let result = self.provider.list(now, &target);
+                Notice::Listed {
+                    owner: target.owner,
+                    result,
+                }
             }
             Effect::Stop { target, id } => {
-                let stopped = self.provider.stop(&mut self.cluster, &target, &id);
-                Notice::Stopped(target.owner, id, stopped)
+                let result = self.provider.stop(&mut self.cluster, &target, &id.0);
+                Notice::Stopped {
+                    owner: target.owner,
+                    id,
+                    result,
+                }
             }
-            Effect::Release(names) => Notice::Released(names, Ok(())),
+            Effect::Release(machines) => Notice::Released {
+                machines,
+                result: Ok(()),
+            },
             Effect::Respond(_, outcome) => return outcome.map(|()| None).unwrap(),
             Effect::Clean(_) => return None,
         })

@@ -12,6 +12,7 @@ use allotment_types::Timestamp;
 use super::manners::{Kind, Manner};
 use super::play::Play;
 use super::{SAMPLE, Speech};
+use crate::error::SimulationError;
 use crate::rng;
 
 /// When the others come.
@@ -141,7 +142,7 @@ pub fn mix_experiment(
     mix: &Mix,
     speech: Speech,
     settings: Settings,
-) -> Result<MixReport, String> {
+) -> Result<MixReport, SimulationError> {
     let members = mix.members.iter().enumerate();
     let cast = members.map(|(n, member)| {
         let rng = rng::stream(seed, member.name);
@@ -151,7 +152,7 @@ pub fn mix_experiment(
         (member.name, manner)
     });
     let play = Play::new(cast.collect(), n_agents, speech, settings);
-    let mut play = play.map_err(|e| e.to_string())?;
+    let mut play = play?;
     let begin = Timestamp::ZERO + ARRIVAL;
     play.run_until(begin);
     let mut samples = Vec::new();

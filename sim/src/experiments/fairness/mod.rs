@@ -25,6 +25,8 @@ use allotment_types::Timestamp;
 use manners::Manner;
 use play::Play;
 
+use crate::error::SimulationError;
+
 pub use mixes::{MIXES, Mix, MixReport, mix_experiment};
 
 /// How often shares are looked at.
@@ -119,9 +121,9 @@ pub fn fairness_experiment(
     lasting: Duration,
     speech: Speech,
     settings: Settings,
-) -> Result<FairnessReport, String> {
+) -> Result<FairnessReport, SimulationError> {
     let play = Play::new(Manner::all(seed), n_agents, speech, settings);
-    let mut play = play.map_err(|e| e.to_string())?;
+    let mut play = play?;
     let mut shares = Vec::new();
     let mut look = Timestamp::ZERO;
     while look < Timestamp::ZERO + lasting {

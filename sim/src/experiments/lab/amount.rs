@@ -6,6 +6,33 @@ use std::time::Duration;
 use fastrand::Rng;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+/// Why a distribution's parameters are invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DistributionError {
+    #[error("{name} {value} must be above 0")]
+    NotPositive { name: &'static str, value: f64 },
+    #[error("maximum {maximum} must not be below minimum {minimum}")]
+    MaximumBelowMinimum { maximum: String, minimum: String },
+    #[error("sigma {sigma} must be between 0 and 10")]
+    SigmaOutOfRange { sigma: f64 },
+    #[error("the quantile table has no rows; add [quantile, value] pairs")]
+    EmptyTable,
+    #[error("the largest value {value} must be above 0")]
+    LargestNotPositive { value: String },
+    #[error("quantile {quantile} must be between 0 and 1")]
+    QuantileOutOfRange { quantile: f64 },
+    #[error(
+        "the rows must be in ascending order, but [{low}, {below}] comes before [{high}, \
+         {above}]"
+    )]
+    UnsortedRows {
+        low: f64,
+        below: String,
+        high: f64,
+        above: String,
+    },
+}
+
 /// A time with its unit: `"500ms"`, `"10s"`, `"5m"`, `"2h"`, `"1.5d"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(pub Duration);
@@ -149,12 +176,12 @@ impl<T: Amount> Distribution<T> {
     }
 
     /// What makes no sense in it, in words; both values of a wrong relation.
-    pub(super) fn check(&self) -> Result<(), String> {
-        let positive = |name: &str, value: f64| {
+    pub(super) fn check(&self) -> Result<(), DistributionError> {
+        let positive = |name: &'static str, value: f64| {
             if value > 0.0 && value.is_finite() {
                 Ok(())
             } else {
-                Err(format!("{name} {value} must be above 0"))
+                Err(DistributionError::NotPositive { name, value })
             }
         };
         match self {
@@ -168,9 +195,12 @@ impl<T: Amount> Distribution<T> {
                 positive("minimum", minimum.value())?;
                 positive("index", *index)?;
                 match maximum {
-                    Some(maximum) if maximum < minimum => Err(format!(
-                        "maximum {maximum} must not be below minimum {minimum}"
-                    )),
+                    Some(maximum) if maximum < minimum => {
+                        Err(DistributionError::MaximumBelowMinimum {
+                            maximum: maximum.to_string(),
+                            minimum: minimum.to_string(),
+                        })
+                    }
                     _ => Ok(()),
                 }
             }
@@ -179,7 +209,7 @@ impl<T: Amount> Distribution<T> {
                 if (0.0..=10.0).contains(sigma) {
                     Ok(())
                 } else {
-                    Err(format!("sigma {sigma} must be between 0 and 10"))
+                    Err(DistributionError::SigmaOutOfRange { sigma: *sigma })
                 }
             }
             Self::Quantiles(table) => check_table(table),
@@ -187,24 +217,28 @@ impl<T: Amount> Distribution<T> {
     }
 }
 
-fn check_table<T: Amount>(table: &[(f64, T)]) -> Result<(), String> {
+fn check_table<T: Amount>(table: &[(f64, T)]) -> Result<(), DistributionError> {
     let Some((_, last)) = table.last() else {
-        return Err("the quantile table has no rows; add [quantile, value] pairs".to_owned());
+        return Err(DistributionError::EmptyTable);
     };
     if last.value() <= 0.0 {
-        return Err(format!("the largest value {last} must be above 0"));
+        return Err(DistributionError::LargestNotPositive {
+            value: last.to_string(),
+        });
     }
     if let Some((part, _)) = table.iter().find(|(part, _)| !(0.0..=1.0).contains(part)) {
-        return Err(format!("quantile {part} must be between 0 and 1"));
+        return Err(DistributionError::QuantileOutOfRange { quantile: *part });
     }
     for pair in table.windows(2) {
         if let [(low, below), (high, above)] = pair
             && (low >= high || below > above)
         {
-            return Err(format!(
-                "the rows must be in ascending order, but [{low}, {below}] comes before [{high}, \
-                 {above}]"
-            ));
+            return Err(DistributionError::UnsortedRows {
+                low: *low,
+                below: below.to_string(),
+                high: *high,
+                above: above.to_string(),
+            });
         }
     }
     Ok(())
@@ -304,10 +338,10 @@ mod tests {
             index: 1.0,
             maximum: Some(Number(2.0)),
         };
-        let error = pareto.check().unwrap_err();
+        let error = pareto.check().unwrap_err().to_string();
         assert!(error.contains("maximum 2") && error.contains("minimum 5"));
         let table = Distribution::Quantiles(vec![(0.5, Number(9.0)), (0.9, Number(3.0))]);
-        let error = table.check().unwrap_err();
+        let error = table.check().unwrap_err().to_string();
         assert!(
             error.contains("[0.5, 9]") && error.contains("[0.9, 3]"),
             "{error}"

@@ -164,18 +164,18 @@ impl LabScenario {
     ///
     /// # Errors
     /// With the place and both values of what does not go together.
-    pub fn parse(
+    pub fn parse<E: std::fmt::Display>(
         text: &str,
-        read: impl Fn(&str) -> Result<String, String>,
+        read: impl Fn(&str) -> Result<String, E>,
     ) -> Result<Self, ScenarioError> {
         let mut scenario: Self =
             toml::from_str(text).map_err(|error| ScenarioError::Syntax(error.to_string()))?;
         for group in &mut scenario.frameworks {
             if let Some(path) = &group.trace {
                 let place = format!("trace {path:?} of framework {:?}", group.name);
-                let text = read(path).map_err(|error| nonsense(&place, error))?;
-                group.traced =
-                    workload::parse_trace(&text).map_err(|error| nonsense(&place, error))?;
+                let text = read(path).map_err(|error| nonsense(&place, error.to_string()))?;
+                group.traced = workload::parse_trace(&text)
+                    .map_err(|error| nonsense(&place, error.to_string()))?;
             }
         }
         scenario.validate()?;
@@ -361,10 +361,15 @@ impl FrameworkGroup {
                 None => Ok(()),
             };
         }
-        let of = |key: &str, checked: Option<Result<(), String>>| match checked {
-            None => Err(format!("arrivals requires {key}")),
-            Some(checked) => checked.map_err(|problem| format!("{key}: {problem}")),
-        };
+        fn of(
+            key: &str,
+            checked: Option<Result<(), impl std::fmt::Display>>,
+        ) -> Result<(), String> {
+            match checked {
+                None => Err(format!("arrivals requires {key}")),
+                Some(checked) => checked.map_err(|problem| format!("{key}: {problem}")),
+            }
+        }
         of("arrivals", self.arrivals.as_ref().map(Distribution::check))?;
         of("tasks", self.tasks.as_ref().map(Distribution::check))?;
         of("duration", self.duration.as_ref().map(Distribution::check))?;

@@ -27,6 +27,7 @@ use allotment_allocator::Quota;
 use allotment_types::{Role, Timestamp};
 
 use crate::actors::framework::FrameworkActor;
+use crate::error::SimulationError;
 use crate::faults::injected_bug::InjectedBug;
 use crate::module::{Module, RoleSetting, amounts};
 use crate::trace::TraceDepth;
@@ -64,7 +65,7 @@ pub fn run(
     scenario: &LabScenario,
     seed: u64,
     told: impl FnMut(Progress),
-) -> Result<LabReport, String> {
+) -> Result<LabReport, SimulationError> {
     let (world, measure, starved) = play(scenario, seed, told)?;
     Ok(measure.report(seed, &world, &starved))
 }
@@ -98,13 +99,13 @@ fn play(
     scenario: &LabScenario,
     seed: u64,
     mut told: impl FnMut(Progress),
-) -> Result<(World, Measure<'_>, Starved), String> {
+) -> Result<(World, Measure<'_>, Starved), SimulationError> {
     let module = module(scenario)?;
     let end = Timestamp::ZERO + scenario.time.0;
     let mut seats = Vec::new();
     let mut groups = Vec::new();
     for (g, group) in scenario.frameworks.iter().enumerate() {
-        let role = Role::parse(group.role()).map_err(|e| e.to_string())?;
+        let role = Role::parse(group.role())?;
         for number in group.first..group.first + group.count {
             let name = format!("{}-{number}", group.name);
             let load = Workload::new(group, workload::stream(seed, &group.name, number), end);
@@ -165,11 +166,11 @@ fn play(
     }
 }
 
-fn module(scenario: &LabScenario) -> Result<Module, String> {
+fn module(scenario: &LabScenario) -> Result<Module, SimulationError> {
     let mut roles = Vec::new();
     for settings in &scenario.roles {
         roles.push(RoleSetting {
-            role: Role::parse(&settings.name).map_err(|e| e.to_string())?,
+            role: Role::parse(&settings.name)?,
             weight_thousandths: thousandths(settings.weight),
             quota: Quota {
                 guarantees: amounts(settings.guarantee.as_ref()),
@@ -185,11 +186,10 @@ fn module(scenario: &LabScenario) -> Result<Module, String> {
     let built = module.build();
     for setting in roles {
         if built.quota(&setting.role) != setting.quota {
-            return Err(format!(
-                "allocation module {:?} does not enforce quotas, but role {} has a limit or a \
-                 guarantee; remove them or choose another module",
-                scenario.allocator, setting.role
-            ));
+            return Err(SimulationError::QuotasNotEnforced {
+                module: scenario.allocator.clone(),
+                role: setting.role,
+            });
         }
     }
     Ok(module)

@@ -5,6 +5,7 @@
 
 use super::tenant::JobTimes;
 use super::{LabScenario, Tenant, play};
+use crate::error::SimulationError;
 
 /// Job sizes of the paper, by the most tasks.
 const SIZES: [usize; 6] = [2, 20, 150, 300, 500, usize::MAX];
@@ -27,9 +28,12 @@ pub struct SizeReport {
 ///
 /// # Errors
 /// A sentence when the machines cannot be divided, or from the simulated cluster.
-pub fn compare_with_parts(scenario: &LabScenario, seed: u64) -> Result<Vec<SizeReport>, String> {
+pub fn compare_with_parts(
+    scenario: &LabScenario,
+    seed: u64,
+) -> Result<Vec<SizeReport>, SimulationError> {
     let [group] = scenario.frameworks.as_slice() else {
-        return Err("the scenario must have one group of frameworks".to_owned());
+        return Err(SimulationError::NotOneGroup);
     };
     let parts = group.count.max(1);
     if scenario
@@ -37,9 +41,7 @@ pub fn compare_with_parts(scenario: &LabScenario, seed: u64) -> Result<Vec<SizeR
         .iter()
         .any(|agents| agents.count % parts != 0)
     {
-        return Err(format!(
-            "the machines cannot be divided into {parts} equal parts"
-        ));
+        return Err(SimulationError::IndivisibleMachines { parts });
     }
     let (world, _, _) = play(scenario, seed, |_| {})?;
     let shared: Vec<Vec<JobTimes>> = world.tenants().map(|t| t.jobs().to_vec()).collect();

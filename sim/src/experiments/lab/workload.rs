@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use allotment_types::resources::AmountError;
 use allotment_types::{Fixed, Resources, Timestamp};
 use fastrand::Rng;
 use serde::Deserialize;
@@ -15,6 +16,44 @@ const TASKS_MAX: f64 = 100_000.0;
 
 /// The first line of a trace file.
 const COLUMNS: &str = "submit_s,tasks,duration_s,cpus,mem_mib";
+
+/// Why a job trace is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum JobTraceError {
+    #[error("line 1 must be the header {COLUMNS:?}, but it is {found:?}")]
+    Header { found: String },
+    #[error("line {line}: {error}")]
+    Row { line: usize, error: TraceRowError },
+    #[error("line {line}: submit_s {seconds} comes after {previous}; sort the jobs by submit_s")]
+    Unsorted {
+        line: usize,
+        seconds: f64,
+        previous: f64,
+    },
+    #[error("contains no jobs")]
+    Empty,
+}
+
+/// Why a row of a job trace is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TraceRowError {
+    #[error("{count} fields instead of the 5 in {COLUMNS:?}: {line:?}")]
+    FieldCount { count: usize, line: String },
+    #[error("{name} {text:?} is not a non-negative number")]
+    InvalidNumber { name: &'static str, text: String },
+    #[error("{name} {text} is too long")]
+    TooLong { name: &'static str, text: String },
+    #[error("{name} {text}: {error}")]
+    InvalidAmount {
+        name: &'static str,
+        text: String,
+        error: AmountError,
+    },
+    #[error("tasks {tasks:?} is not an integer from 1 to 100000")]
+    TaskCount { tasks: String },
+    #[error("the task requests neither cpus nor mem_mib")]
+    NoResources,
+}
 
 /// A load known by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -87,66 +126,75 @@ pub struct TracedJob {
 ///
 /// # Errors
 /// With the line, what stands there and what should.
-pub(super) fn parse_trace(text: &str) -> Result<Vec<TracedJob>, String> {
+pub(super) fn parse_trace(text: &str) -> Result<Vec<TracedJob>, JobTraceError> {
     let mut lines = text.lines().enumerate();
     match lines.next() {
         Some((_, header)) if header.trim() == COLUMNS => {}
         other => {
             let found = other.map_or("nothing", |(_, header)| header);
-            return Err(format!(
-                "line 1 must be the header {COLUMNS:?}, but it is {found:?}"
-            ));
+            return Err(JobTraceError::Header {
+                found: found.to_owned(),
+            });
         }
     }
     let mut jobs: Vec<TracedJob> = Vec::new();
     for (i, line) in lines.filter(|(_, line)| !line.trim().is_empty()) {
-        let job = parse_job(line).map_err(|error| format!("line {}: {error}", i + 1))?;
+        let job = parse_job(line).map_err(|error| JobTraceError::Row { line: i + 1, error })?;
         if let Some(before) = jobs.last()
             && job.at < before.at
         {
-            return Err(format!(
-                "line {}: submit_s {} comes after {}; sort the jobs by submit_s",
-                i + 1,
-                job.at.as_secs_f64(),
-                before.at.as_secs_f64()
-            ));
+            return Err(JobTraceError::Unsorted {
+                line: i + 1,
+                seconds: job.at.as_secs_f64(),
+                previous: before.at.as_secs_f64(),
+            });
         }
         jobs.push(job);
     }
     if jobs.is_empty() {
-        return Err("contains no jobs".to_owned());
+        return Err(JobTraceError::Empty);
     }
     Ok(jobs)
 }
 
-fn parse_job(line: &str) -> Result<TracedJob, String> {
+fn parse_job(line: &str) -> Result<TracedJob, TraceRowError> {
     let fields: Vec<&str> = line.split(',').map(str::trim).collect();
     let [at, tasks, lasts, cpus, mem] = fields.as_slice() else {
-        return Err(format!(
-            "{} fields instead of the 5 in {COLUMNS:?}: {line:?}",
-            fields.len()
-        ));
+        return Err(TraceRowError::FieldCount {
+            count: fields.len(),
+            line: line.to_owned(),
+        });
     };
-    let number = |name: &str, text: &str| match text.parse::<f64>() {
+    let number = |name: &'static str, text: &str| match text.parse::<f64>() {
         Ok(value) if value.is_finite() && value >= 0.0 => Ok(value),
-        _ => Err(format!("{name} {text:?} is not a non-negative number")),
+        _ => Err(TraceRowError::InvalidNumber {
+            name,
+            text: text.to_owned(),
+        }),
     };
-    let time = |name: &str, text: &str| {
+    let time = |name: &'static str, text: &str| {
         let value = number(name, text)?;
-        Duration::try_from_secs_f64(value).map_err(|_| format!("{name} {text} is too long"))
+        Duration::try_from_secs_f64(value).map_err(|_| TraceRowError::TooLong {
+            name,
+            text: text.to_owned(),
+        })
     };
-    let amount = |name: &str, text: &str| {
-        Fixed::from_f64(number(name, text)?).map_err(|error| format!("{name} {text}: {error}"))
+    let amount = |name: &'static str, text: &str| {
+        Fixed::from_f64(number(name, text)?).map_err(|error| TraceRowError::InvalidAmount {
+            name,
+            text: text.to_owned(),
+            error,
+        })
     };
     let count = tasks.parse::<usize>();
     let Some(count) = count.ok().filter(|n| (1..=100_000).contains(n)) else {
-        return Err(format!(
-            "tasks {tasks:?} is not an integer from 1 to 100000"
-        ));
+        return Err(TraceRowError::TaskCount {
+            tasks: (*tasks).to_owned(),
+        });
     };
     let needs = Resources::cpus_mem(amount("cpus", cpus)?, amount("mem_mib", mem)?);
     if needs.is_empty() {
-        return Err("the task requests neither cpus nor mem_mib".to_owned());
+        return Err(TraceRowError::NoResources);
     }
     Ok(TracedJob {
         at: time("submit_s", at)?,
@@ -313,8 +361,17 @@ mod tests {
 
     #[test]
     fn a_wrong_trace_names_the_line() {
-        let wrong = |rows: &str| parse_trace(&format!("{COLUMNS}\n{rows}")).unwrap_err();
-        assert!(parse_trace("at,n\n").unwrap_err().contains("at,n"));
+        let wrong = |rows: &str| {
+            parse_trace(&format!("{COLUMNS}\n{rows}"))
+                .unwrap_err()
+                .to_string()
+        };
+        assert!(
+            parse_trace("at,n\n")
+                .unwrap_err()
+                .to_string()
+                .contains("at,n")
+        );
         assert!(wrong("1,1,1,1\n").contains("line 2: 4 fields"));
         assert!(wrong("5,1,1,1,1\n4,1,1,1,1\n").contains("line 3: submit_s 4 comes after 5"));
         assert!(wrong("0,0,1,1,1\n").contains("tasks \"0\""));

@@ -19,6 +19,7 @@ use allotment_types::{Fixed, Resources, Timestamp};
 use crate::actors::elastic::{Demand, Elastic};
 use crate::actors::framework::FrameworkActor;
 use crate::actors::spark::{self, Spark};
+use crate::error::SimulationError;
 use crate::faults::injected_bug::InjectedBug;
 use crate::module::Module;
 use crate::rng;
@@ -115,7 +116,7 @@ impl SharingReport {
 ///
 /// # Errors
 /// A sentence when a simulated cluster came to a standstill, which would be a bug.
-pub fn sharing_experiment(seed: u64, n_agents: usize) -> Result<SharingReport, String> {
+pub fn sharing_experiment(seed: u64, n_agents: usize) -> Result<SharingReport, SimulationError> {
     let agents = n_agents.max(3);
     let scale = size(agents) / 1000.0;
     let batch = batch_script(seed, scale);
@@ -235,7 +236,11 @@ fn service_script(scale: f64) -> Vec<(Timestamp, Demand)> {
         .collect()
 }
 
-fn run(seed: u64, agents: usize, frameworks: Vec<(&str, FrameworkActor)>) -> Result<World, String> {
+fn run(
+    seed: u64,
+    agents: usize,
+    frameworks: Vec<(&str, FrameworkActor)>,
+) -> Result<World, SimulationError> {
     let machine = Resources::cpus_mem(Fixed::units(MACHINE_CPUS), Fixed::units(MACHINE_MEM));
     let mut world = World::new(Setup {
         masters: 1,

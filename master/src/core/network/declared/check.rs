@@ -12,6 +12,7 @@ use prost::Message;
 use super::super::super::text::truncated;
 use super::super::labels::{is_dns_name, protocol};
 use super::super::range_from_wire;
+use crate::core::network::error::{DeclaredServiceError, ZoneDeclarationError};
 
 /// The zones of the names that the master derives from tasks.
 const BUILT_IN: [&str; 3] = [DOMAIN, "mesos", "thisdcos.directory"];
@@ -37,36 +38,34 @@ pub(super) fn nest(a: &str, b: &str) -> bool {
     a == b || is_below(a, b) || is_below(b, a)
 }
 
-pub(super) fn zone(name: &str) -> Result<&str, String> {
+pub(super) fn zone(name: &str) -> Result<&str, ZoneDeclarationError> {
     let last = name.rsplit('.').next().unwrap_or_default();
     if !is_name(name) || last.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(format!(
-            "the zone {:?} is invalid; use a DNS name in lower case, such as cluster.local",
-            truncated(name)
-        ));
+        return Err(ZoneDeclarationError::InvalidName {
+            name: truncated(name),
+        });
     }
     match BUILT_IN.iter().find(|own| nest(own, name)) {
-        Some(own) => Err(format!(
-            "the zone {name} overlaps the cluster's own zone {own}; choose another"
-        )),
+        Some(own) => Err(ZoneDeclarationError::Overlap {
+            name: name.to_owned(),
+            built_in: own,
+        }),
         None => Ok(name),
     }
 }
 
-pub(super) fn range(asked: &Ipv4Range) -> Result<Ipv4Net, String> {
+pub(super) fn range(asked: &Ipv4Range) -> Result<Ipv4Net, ZoneDeclarationError> {
     let is_unicast = |range: &Ipv4Net| !matches!(range.addr().octets()[0], 0 | 127 | 224..);
     let range = range_from_wire(asked).filter(|range| range.prefix_len() >= 8);
-    range.filter(is_unicast).ok_or_else(|| {
-        format!(
-            "the range {}/{} is invalid; use unicast addresses with a prefix length from 8 to \
-             32, such as 10.215.0.0/16",
-            Ipv4Addr::from(asked.address),
-            asked.prefix_length
-        )
-    })
+    range
+        .filter(is_unicast)
+        .ok_or_else(|| ZoneDeclarationError::InvalidRange {
+            address: Ipv4Addr::from(asked.address),
+            prefix_length: asked.prefix_length,
+        })
 }
 
-pub(super) fn service(service: &DeclaredService, zone: &str) -> Result<(), String> {
+pub(super) fn service(service: &DeclaredService, zone: &str) -> Result<(), DeclaredServiceError> {
     let DeclaredService {
         key,
         ports,
@@ -74,20 +73,18 @@ pub(super) fn service(service: &DeclaredService, zone: &str) -> Result<(), Strin
         ..
     } = service;
     if !is_name(key) || !is_below(key, zone) {
-        return Err(format!(
-            "the name is invalid or outside the zone; use a DNS name in lower case that ends in \
-             .{zone}"
-        ));
+        return Err(DeclaredServiceError::InvalidName {
+            zone: zone.to_owned(),
+        });
     }
     if let Some(target) = &service.alias_of {
         if !is_dns_name(target.strip_suffix('.').unwrap_or(target)) {
-            return Err(format!(
-                "it is an alias of {:?}, which is no DNS name; correct that",
-                truncated(target)
-            ));
+            return Err(DeclaredServiceError::InvalidAlias {
+                target: truncated(target),
+            });
         }
         if service.vip.is_some() || !ports.is_empty() || !endpoints.is_empty() {
-            return Err("an alias has no virtual IP, ports or endpoints; omit them".to_owned());
+            return Err(DeclaredServiceError::AliasWithEndpoints);
         }
     }
     let n_ports: usize = ports.iter().map(|port| 1 + port.published.len()).sum();
@@ -98,37 +95,34 @@ pub(super) fn service(service: &DeclaredService, zone: &str) -> Result<(), Strin
         (service.encoded_len(), BYTES_MAX, "bytes"),
     ] {
         if count > limit {
-            return Err(format!(
-                "it has {count} {what}, and the limit is {limit}; split the service"
-            ));
+            return Err(DeclaredServiceError::TooLarge {
+                count,
+                unit: what,
+                limit,
+            });
         }
     }
     check_ports(ports, key)?;
     endpoints.iter().try_for_each(|one| endpoint(one, service))
 }
 
-fn check_ports(ports: &[DeclaredPort], key: &str) -> Result<(), String> {
+fn check_ports(ports: &[DeclaredPort], key: &str) -> Result<(), DeclaredServiceError> {
     let mut seen = BTreeSet::new();
     for port in ports {
         let published = port.published.iter().map(|number| (*number, true));
         for (number, is_published) in published.chain([(port.port, false)]) {
             if !(1..=65535).contains(&number) {
-                return Err(format!(
-                    "the port {number} is invalid; use a number from 1 to 65535"
-                ));
+                return Err(DeclaredServiceError::InvalidPort { number });
             }
             if !seen.insert((number, port.is_udp(), is_published)) {
                 let protocol = protocol(port.is_udp());
-                return Err(format!(
-                    "the port {number}/{protocol} appears twice; remove one"
-                ));
+                return Err(DeclaredServiceError::DuplicatePort { number, protocol });
             }
         }
         if srv_name(port, key).is_some_and(|name| !is_name(&name) || port.name().contains('.')) {
-            return Err(format!(
-                "the port name {:?} gives no valid SRV name; use a short DNS label in lower case",
-                truncated(port.name())
-            ));
+            return Err(DeclaredServiceError::InvalidPortName {
+                name: truncated(port.name()),
+            });
         }
     }
     Ok(())
@@ -140,26 +134,26 @@ pub(super) fn srv_name(port: &DeclaredPort, key: &str) -> Option<String> {
     Some(format!("_{name}._{}.{key}", protocol(port.is_udp())))
 }
 
-fn endpoint(endpoint: &DeclaredEndpoint, service: &DeclaredService) -> Result<(), String> {
-    let invalid = |error| format!("an endpoint has an invalid id ({error}); correct it");
+fn endpoint(
+    endpoint: &DeclaredEndpoint,
+    service: &DeclaredService,
+) -> Result<(), DeclaredServiceError> {
+    let invalid = |error| DeclaredServiceError::InvalidEndpointId { error };
     AgentId::parse(&endpoint.agent_id).map_err(invalid)?;
     let task = endpoint.task_id.as_deref().map(TaskId::parse);
     task.transpose().map_err(invalid)?;
     let host = endpoint.hostname();
     if !host.is_empty() && (host.contains('.') || !is_name(&format!("{host}.{}", service.key))) {
-        return Err(format!(
-            "an endpoint has the invalid host name {:?}; use one DNS label in lower case",
-            truncated(host)
-        ));
+        return Err(DeclaredServiceError::InvalidHostname {
+            hostname: truncated(host),
+        });
     }
     let targets = &endpoint.target_ports;
     if targets.len() != service.ports.len() || targets.iter().any(|port| *port > 65535) {
-        return Err(format!(
-            "an endpoint has {} target ports for {} ports, or one above 65535; give one for each \
-             port, or 0",
-            targets.len(),
-            service.ports.len()
-        ));
+        return Err(DeclaredServiceError::TargetPorts {
+            targets: targets.len(),
+            ports: service.ports.len(),
+        });
     }
     Ok(())
 }

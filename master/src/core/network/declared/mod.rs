@@ -22,6 +22,7 @@ use super::super::registry::Namespace;
 use super::super::tables::ClusterTables;
 use super::Network;
 use super::durable::{self, DeclaredClaim, ZoneClaim};
+use super::error::ZoneDeclarationError;
 use super::services::Services;
 use super::{TaskKey, overlap, range_from_wire, range_to_wire};
 use service::Declared;
@@ -128,7 +129,7 @@ impl Network {
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
         declaration: allot::ServiceDeclaration,
-    ) -> Result<(), String> {
+    ) -> Result<(), ZoneDeclarationError> {
         let name = check::zone(&declaration.zone)?;
         let range = range_to_wire(check::range(&declaration.vip_range)?);
         let zones = &self.declared.zones;

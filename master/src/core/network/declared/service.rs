@@ -13,6 +13,7 @@ use super::super::Network;
 use super::super::durable::DeclaredClaim;
 use super::super::labels::{Frontend, NAME_LEN_MAX};
 use super::{Zone, check, rows};
+use crate::core::network::error::DeclaredServiceError;
 
 /// Of one framework.
 const SERVICES_MAX: usize = 20_000;
@@ -90,14 +91,12 @@ impl Network {
         let n_bytes = all.n_bytes - old.map_or(0, Declared::size);
         let checked = check::service(&service, &zone.claim.name).and_then(|()| {
             if old.is_none() && zone.services.len() >= SERVICES_MAX {
-                return Err(format!(
-                    "the framework has reached the limit of {SERVICES_MAX} services; remove others"
-                ));
+                return Err(DeclaredServiceError::TooManyServices {
+                    limit: SERVICES_MAX,
+                });
             }
             if n_bytes + service.encoded_len() + OVERHEAD > BYTES_MAX {
-                return Err(format!(
-                    "the cluster's declared services would exceed {BYTES_MAX} bytes; remove others"
-                ));
+                return Err(DeclaredServiceError::ClusterFull { limit: BYTES_MAX });
             }
             Ok(())
         });
@@ -108,7 +107,7 @@ impl Network {
             self.set_declared(cluster, id, &key, None);
         }
         if let Some(zone) = self.declared.zones.get_mut(id) {
-            zone.note(&key, vec![why]);
+            zone.note(&key, vec![why.to_string()]);
         }
     }
 
@@ -219,7 +218,8 @@ impl Network {
                 return true;
             }
             let taken = self.services.may_publish(*port, key, domain).err();
-            let why = taken.or_else(|| self.port_clash(cluster, *port));
+            let clash = || Some(self.port_clash(cluster, *port)?.to_string());
+            let why = taken.map(|error| error.to_string()).or_else(clash);
             why.map(|why| problems.push(why)).is_none()
         };
         let ports = service.ports.iter().flat_map(published);

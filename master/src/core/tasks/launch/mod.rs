@@ -61,11 +61,10 @@ impl Core {
                 (Some(framework), Some(agent)) => single(framework, agent, pool, &info),
                 _ => break,
             };
-            let checked = checked.map_err(|fault| fault.to_string());
             let checked = checked.and_then(|checked| {
                 self.network
-                    .check_published_ports(self.tables(), id, &info)
-                    .map(|()| checked)
+                    .check_published_ports(self.tables(), id, &info)?;
+                Ok(checked)
             });
             let Single {
                 mut asked,
@@ -74,12 +73,12 @@ impl Core {
                 Ok(checked) => checked,
                 Err(fault) => {
                     let end = (TaskState::TaskError, Reason::TaskInvalid);
-                    self.refuse_task(id, &pool.agent, info.task_id, end, &fault);
+                    self.refuse_task(id, &pool.agent, info.task_id, end, &fault.to_string());
                     continue;
                 }
             };
             let lasts = self.check_lifetime(&pool.agent, asked.policy.as_deref());
-            let fits = lasts.and_then(|()| {
+            let fits = lasts.map_err(|error| error.to_string()).and_then(|()| {
                 let taken = way.take(asked.len, || self.on_the_way(&pool.agent));
                 taken.map_err(|full| full.to_string())
             });
@@ -147,10 +146,11 @@ impl Core {
                 .iter()
                 .try_for_each(|task| self.network.check_published_ports(self.tables(), id, task))
         };
-        let checked = checked.and_then(|checked| published().map(|()| checked));
+        let checked = checked.and_then(|checked| Ok(published().map(|()| checked)?));
         let (asked, (executor_id, new)) = match checked {
             Ok(checked) => checked,
-            Err(message) => {
+            Err(error) => {
+                let message = error.to_string();
                 let end = (TaskState::TaskError, Reason::TaskGroupInvalid);
                 for task in tasks {
                     self.refuse_task(id, &pool.agent, task.task_id, end, &message);
@@ -161,7 +161,7 @@ impl Core {
         let len = asked.iter().map(|asked| asked.len).sum();
         let mut policies = asked.iter().map(|asked| asked.policy.as_deref());
         let lasts = policies.try_for_each(|policy| self.check_lifetime(&pool.agent, policy));
-        let fits = lasts.and_then(|()| {
+        let fits = lasts.map_err(|error| error.to_string()).and_then(|()| {
             let taken = Way::default().take(len, || self.on_the_way(&pool.agent));
             taken.map_err(|full| full.to_string())
         });

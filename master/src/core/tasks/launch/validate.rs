@@ -1,5 +1,6 @@
 //! What a task must be like to start, and whether its offers suffice.
 
+mod error;
 mod fields;
 mod groups;
 
@@ -13,6 +14,7 @@ use allotment_types::{
 };
 use prost::Message;
 
+use self::error::LaunchFieldError;
 use super::size;
 use crate::core::agents::agent::Agent;
 use crate::core::agents::equivalence::{self, Difference};
@@ -20,6 +22,7 @@ use crate::core::agents::executors;
 use crate::core::agents::executors::Executor;
 use crate::core::frameworks::accept::Pool;
 use crate::core::frameworks::framework::Framework;
+use crate::core::network::error::PublishPortsError;
 use crate::core::offers::operations::{Partial, whole};
 use crate::core::text::truncated;
 
@@ -85,9 +88,9 @@ pub(super) enum TaskFault {
     )]
     Overlap(Resources),
     #[error("the task's {0}")]
-    Field(String),
+    Field(LaunchFieldError),
     #[error("the executor's {0}")]
-    ExecutorField(String),
+    ExecutorField(LaunchFieldError),
     #[error("`share_cgroups` can be false only for tasks in a task group; omit it")]
     OwnCgroups,
     #[error("the task has no command; set `command.value` or `executor`")]
@@ -137,8 +140,21 @@ pub(super) enum TaskFault {
         len: usize,
         max: usize,
     },
+    #[error(transparent)]
+    Ports(#[from] PublishPortsError),
     #[error("not supported yet: {0}")]
     Unsupported(&'static str),
+}
+
+/// Why a task group was not launched.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TaskGroupError {
+    #[error("the group cannot be launched: {cause}")]
+    Group { cause: TaskFault },
+    #[error("Task '{id}' is invalid: {cause}")]
+    Task { id: String, cause: TaskFault },
+    #[error(transparent)]
+    Ports(#[from] PublishPortsError),
 }
 
 /// A task that makes sense by itself, and what it asks for.
@@ -201,8 +217,8 @@ pub(super) fn together(
     agent: &Agent,
     pool: &Pool,
     (executor, tasks): (&mesos::ExecutorInfo, &[mesos::TaskInfo]),
-) -> Result<(Vec<Asked>, Named), String> {
-    let group = |fault: TaskFault| format!("the group cannot be launched: {fault}");
+) -> Result<(Vec<Asked>, Named), TaskGroupError> {
+    let group = |cause: TaskFault| TaskGroupError::Group { cause };
     if executor.r#type() == mesos::executor_info::Type::Unknown {
         return Err(group(TaskFault::ExecutorType));
     }
@@ -213,9 +229,9 @@ pub(super) fn together(
     }
     let mut all: Vec<Asked> = Vec::with_capacity(tasks.len());
     for info in tasks {
-        let of_this = |fault: TaskFault| {
+        let of_this = |cause: TaskFault| {
             let id = truncated(&info.task_id.value);
-            format!("Task '{id}' is invalid: {fault}")
+            TaskGroupError::Task { id, cause }
         };
         let asked = validate(framework, agent, pool, info).map_err(of_this)?;
         if all.iter().any(|other| other.id == asked.id) {

@@ -7,9 +7,10 @@ use allotment_proto::convert::variable_from_wire;
 use allotment_proto::mesos::{self, check_info, health_check, volume};
 use allotment_types::{Name, Resources};
 
+use super::error::LaunchFieldError;
 use crate::core::text::truncated;
 
-pub(super) fn task(info: &mesos::TaskInfo, resources: &Resources) -> Result<(), String> {
+pub(super) fn task(info: &mesos::TaskInfo, resources: &Resources) -> Result<(), LaunchFieldError> {
     let grace = info.kill_policy.and_then(|policy| policy.grace_period);
     duration("kill_policy.grace_period", grace)?;
     duration("max_completion_time", info.max_completion_time)?;
@@ -23,7 +24,7 @@ pub(super) fn task(info: &mesos::TaskInfo, resources: &Resources) -> Result<(), 
     own.map_or(Ok(()), container)
 }
 
-pub(super) fn executor(info: &mesos::ExecutorInfo) -> Result<(), String> {
+pub(super) fn executor(info: &mesos::ExecutorInfo) -> Result<(), LaunchFieldError> {
     duration("shutdown_grace_period", info.shutdown_grace_period)?;
     command("command", info.command.as_ref())?;
     let Some(own) = &info.container else {
@@ -35,51 +36,55 @@ pub(super) fn executor(info: &mesos::ExecutorInfo) -> Result<(), String> {
     container(own)
 }
 
-fn duration(field: &str, time: Option<mesos::DurationInfo>) -> Result<(), String> {
+fn duration(field: &str, time: Option<mesos::DurationInfo>) -> Result<(), LaunchFieldError> {
     match time.map(|time| time.nanoseconds) {
-        Some(nanoseconds @ ..0) => Err(format!(
-            "`{field}` is {nanoseconds} ns; give 0 or more, or omit it"
-        )),
+        Some(nanoseconds @ ..0) => Err(LaunchFieldError::NegativeDuration {
+            field: field.to_owned(),
+            nanoseconds,
+        }),
         _ => Ok(()),
     }
 }
 
-fn limits(info: &mesos::TaskInfo, resources: &Resources) -> Result<(), String> {
+fn limits(info: &mesos::TaskInfo, resources: &Resources) -> Result<(), LaunchFieldError> {
     for (name, limit) in &info.limits {
         if !["cpus", "mem"].contains(&name.as_str()) {
             let name = truncated(name);
-            return Err(format!(
-                "`limits` include {name}; only cpus and mem can have limits"
-            ));
+            return Err(LaunchFieldError::UnknownLimit { name });
         }
         let (limit, request) = (limit.value, resources.scalar(&Name::from(name.as_str())));
         // The request was rounded to thousandths.
         if limit.is_nan() || limit < request.as_f64() - 0.0005 {
-            return Err(format!(
-                "`limits.{name}` is {limit} and its request is {request}; the limit must not be \
-                 below the request"
-            ));
+            return Err(LaunchFieldError::LimitBelowRequest {
+                name: name.clone(),
+                limit,
+                request,
+            });
         }
     }
     Ok(())
 }
 
-fn command(field: &str, info: Option<&mesos::CommandInfo>) -> Result<(), String> {
+fn command(field: &str, info: Option<&mesos::CommandInfo>) -> Result<(), LaunchFieldError> {
     let environment = info.and_then(|info| info.environment.as_ref());
     for variable in environment.into_iter().flat_map(|all| &all.variables) {
         variable_from_wire(variable).map_err(|why| {
             let name = truncated(&variable.name);
-            format!("`{field}.environment` is invalid: variable \"{name}\" {why}")
+            LaunchFieldError::InvalidVariable {
+                field: field.to_owned(),
+                name,
+                reason: why,
+            }
         })?;
     }
     Ok(())
 }
 
-fn probe_command(field: &str, info: Option<&mesos::CommandInfo>) -> Result<(), String> {
+fn probe_command(field: &str, info: Option<&mesos::CommandInfo>) -> Result<(), LaunchFieldError> {
     if info.is_some_and(|info| !info.wrapper.is_empty()) {
-        return Err(format!(
-            "`{field}.wrapper` applies only to the command of a task or executor; omit it"
-        ));
+        return Err(LaunchFieldError::WrapperOnCheck {
+            field: field.to_owned(),
+        });
     }
     command(field, info)
 }
@@ -88,23 +93,21 @@ fn probe_command(field: &str, info: Option<&mesos::CommandInfo>) -> Result<(), S
 pub(super) fn wrapper(
     agent: &mesos::AgentInfo,
     command: Option<&mesos::CommandInfo>,
-) -> Result<(), String> {
+) -> Result<(), LaunchFieldError> {
     let is_set = command.is_some_and(|command| !command.wrapper.is_empty());
     if is_set
         && !agent
             .features()
             .any(|own| own == mesos::agent_info::Feature::Wrapper)
     {
-        return Err(format!(
-            "`command.wrapper` is not supported by the agent on {}; upgrade it, or use an offer \
-             whose attribute `allot.features` has the word `wrapper`",
-            agent.hostname
-        ));
+        return Err(LaunchFieldError::WrapperUnsupported {
+            hostname: agent.hostname.clone(),
+        });
     }
     Ok(())
 }
 
-fn check(info: &mesos::CheckInfo) -> Result<(), String> {
+fn check(info: &mesos::CheckInfo) -> Result<(), LaunchFieldError> {
     let own = info.command.as_ref().map(|own| &own.command);
     let is_complete = match info.r#type() {
         check_info::Type::Command => own.is_some_and(has_program),
@@ -121,7 +124,7 @@ fn check(info: &mesos::CheckInfo) -> Result<(), String> {
     probe_command("check.command.command", own)
 }
 
-fn health(info: &mesos::HealthCheck) -> Result<(), String> {
+fn health(info: &mesos::HealthCheck) -> Result<(), LaunchFieldError> {
     let has_command = info.command.as_ref().is_some_and(has_program);
     let is_complete = match info.r#type() {
         health_check::Type::Command => has_command,
@@ -144,30 +147,38 @@ fn has_program(command: &mesos::CommandInfo) -> bool {
     !command.value().is_empty()
 }
 
-fn probe(field: &str, is_complete: bool, times: &[(&str, f64)]) -> Result<(), String> {
+fn probe(field: &str, is_complete: bool, times: &[(&str, f64)]) -> Result<(), LaunchFieldError> {
     if !is_complete {
-        return Err(format!(
-            "`{field}` is incomplete; set `type` and the matching `http`, `tcp` or `command` with \
-             a `value`"
-        ));
+        return Err(LaunchFieldError::IncompleteCheck {
+            field: field.to_owned(),
+        });
     }
     match times.iter().find(|(_, time)| time.is_nan() || *time < 0.0) {
-        Some((name, time)) => Err(format!(
-            "`{field}.{name}_seconds` is {time}; give 0 or more seconds"
-        )),
+        Some((name, time)) => Err(LaunchFieldError::InvalidCheckTime {
+            field: field.to_owned(),
+            name: (*name).to_owned(),
+            seconds: *time,
+        }),
         None => Ok(()),
     }
 }
 
 /// The first of these fields that is set wrongly, with what is wrong.
-fn first(prefix: &str, faults: &[(bool, &str, &str)]) -> Result<(), String> {
+fn first(
+    prefix: &str,
+    faults: &[(bool, &'static str, &'static str)],
+) -> Result<(), LaunchFieldError> {
     match faults.iter().find(|(is_wrong, ..)| *is_wrong) {
-        Some((_, field, why)) => Err(format!("`{prefix}.{field}` {why}")),
+        Some((_, field, why)) => Err(LaunchFieldError::ContainerSetting {
+            prefix: prefix.to_owned(),
+            field,
+            reason: why,
+        }),
         None => Ok(()),
     }
 }
 
-fn container(info: &mesos::ContainerInfo) -> Result<(), String> {
+fn container(info: &mesos::ContainerInfo) -> Result<(), LaunchFieldError> {
     let image = info.mesos.as_ref().and_then(|own| own.image.as_ref());
     let docker = image.and_then(|image| image.docker.as_ref());
     let networks = || info.network_infos.iter();
@@ -206,7 +217,7 @@ fn container(info: &mesos::ContainerInfo) -> Result<(), String> {
     info.volumes.iter().enumerate().try_for_each(volume)
 }
 
-fn volume((at, info): (usize, &mesos::Volume)) -> Result<(), String> {
+fn volume((at, info): (usize, &mesos::Volume)) -> Result<(), LaunchFieldError> {
     let kind = info.source.as_ref().map(|source| source.r#type());
     first(
         &format!("container.volumes[{at}]"),
@@ -231,7 +242,7 @@ fn volume((at, info): (usize, &mesos::Volume)) -> Result<(), String> {
 }
 
 /// The default executor is part of the agent. Its container only describes its tasks' network.
-fn default_container(info: &mesos::ContainerInfo) -> Result<(), String> {
+fn default_container(info: &mesos::ContainerInfo) -> Result<(), LaunchFieldError> {
     const WHY: &str = "is not supported for an executor of type DEFAULT; set it on the tasks";
     let has_image = info.mesos.as_ref().is_some_and(|own| own.image.is_some());
     let has_linux = info.linux_info.as_ref().is_some_and(|linux| {
@@ -262,7 +273,7 @@ mod tests {
 
     use super::*;
 
-    fn of_task(fields: &str) -> Result<(), String> {
+    fn of_task(fields: &str) -> Result<(), LaunchFieldError> {
         let text = format!(
             r#"{{"name": "n", "task_id": {{"value": "t"}}, "agent_id": {{"value": "a"}}, {fields}}}"#
         );
@@ -324,7 +335,7 @@ mod tests {
                 "container.volumes[0].host_path",
             ),
         ] {
-            let error = of_task(fields).unwrap_err();
+            let error = of_task(fields).unwrap_err().to_string();
             assert!(error.starts_with(&format!("`{path}` ")), "{error}");
             assert!(!error.contains("hunter2"), "{error}");
         }
@@ -344,7 +355,7 @@ mod tests {
             r#""linux_info": {"ipc_mode": "PRIVATE"}"#,
             r#""docker": {"image": "nginx"}"#,
         ] {
-            assert!(of(fields).unwrap_err().contains("type DEFAULT"));
+            assert!(of(fields).unwrap_err().to_string().contains("type DEFAULT"));
         }
     }
 }

@@ -3,6 +3,7 @@
 use allotment_proto::allot::lifecycle::Stage;
 use allotment_proto::mesos::{self, agent_info::Feature};
 
+use super::error::LaunchFieldError;
 use crate::core::agents::agent::Agent;
 
 /// What a container belongs to.
@@ -19,7 +20,7 @@ pub(super) fn check(
     agent: &Agent,
     container: Option<&mesos::ContainerInfo>,
     owner: Owner,
-) -> Result<(), String> {
+) -> Result<(), LaunchFieldError> {
     const TASKS: &str = "the tasks of a LAUNCH_GROUP with an executor of type DEFAULT";
     let Some(own) = container else {
         return Ok(());
@@ -33,16 +34,16 @@ pub(super) fn check(
         ("pull_config", own.pull_config.is_some(), (owner, "")),
     ] {
         if is_set && owner != allowed {
-            return Err(format!(
-                "`container.{field}` applies only to {place}; omit it"
-            ));
+            return Err(LaunchFieldError::MisplacedGroupField {
+                field,
+                allowed: place,
+            });
         }
         if is_set && !agent.info.features().any(|own| own == Feature::Groups) {
-            return Err(format!(
-                "`container.{field}` is not supported by agent {}; upgrade it, or use an offer \
-                 whose attribute `allot.features` has the word `groups`",
-                agent.id
-            ));
+            return Err(LaunchFieldError::GroupsUnsupported {
+                field,
+                agent: agent.id.clone(),
+            });
         }
     }
     Ok(())
