@@ -149,3 +149,52 @@ fn a_function_is_found_by_its_whole_name() {
     assert!(defines(source, "launch_group") && defines(source, "read"));
     assert!(!defines(source, "launch"));
 }
+
+/// Whether code outside comments names `Core`, or imports it through a glob.
+fn sees_core(source: &str, depth: usize) -> bool {
+    let glob = format!("use {}*", "super::".repeat(depth));
+    source.lines().any(|line| {
+        let code = line.split("//").next().unwrap_or_default();
+        let mut words = code.split(|c: char| !c.is_alphanumeric() && c != '_');
+        words.any(|word| word == "Core") || code.starts_with(&glob) || code.contains("core::*")
+    })
+}
+
+#[test]
+fn the_masters_components_have_unit_tests_and_never_see_core() {
+    for component in ["accounting", "demand", "network", "offers", "store"] {
+        let mut directories = vec![(root().join("master/src/core").join(component), 1)];
+        let mut has_tests = false;
+        while let Some((directory, depth)) = directories.pop() {
+            for entry in std::fs::read_dir(directory).unwrap() {
+                let path = entry.unwrap().path();
+                if path.is_dir() {
+                    directories.push((path, depth + 1));
+                    continue;
+                }
+                let source = std::fs::read_to_string(&path).unwrap();
+                assert!(
+                    !sees_core(&source, depth + usize::from(!path.ends_with("mod.rs"))),
+                    "{} uses `Core`; move that code to master/src/core/routing/",
+                    path.display()
+                );
+                has_tests |= source.contains("#[test]");
+            }
+        }
+        assert!(has_tests, "the component {component} has no unit tests");
+    }
+}
+
+#[test]
+fn core_is_found_in_code_but_not_in_comments() {
+    for code in [
+        "impl Core {",
+        "use super::{Core, Out};",
+        "use super::super::*;",
+    ] {
+        assert!(sees_core(code, 2), "{code}");
+    }
+    for code in ["/// See `Core`.", "struct CoreHours;", "use super::*;"] {
+        assert!(!sees_core(code, 2), "{code}");
+    }
+}
