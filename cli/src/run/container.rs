@@ -238,13 +238,13 @@ fn place(text: &str) -> Result<String, String> {
 }
 
 /// A host path may be relative to the current directory.
-fn volume(text: &str) -> Result<Volume, String> {
+fn volume(text: &str) -> anyhow::Result<Volume> {
     match text.split_once(':') {
         Some((source, rest)) if source.contains('/') || source == "." || source == ".." => {
-            let source = std::path::absolute(source).map_err(|error| error.to_string())?;
-            format!("{}:{rest}", source.display()).parse()
+            let source = std::path::absolute(source)?;
+            Ok(format!("{}:{rest}", source.display()).parse()?)
         }
-        _ => text.parse(),
+        _ => Ok(text.parse()?),
     }
 }
 
