@@ -7,8 +7,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use allotment_client::enroll::try_enroll;
-use allotment_client::enroll::{EnrollmentRequest, enroll, keep, keep_hourly};
+use allotment_client::enroll::{EnrollmentRequest, enroll, keep, keep_hourly, try_enroll};
 use allotment_client::{members, updates};
 use allotment_security::credentials::Material;
 use allotment_security::verify::fingerprint;

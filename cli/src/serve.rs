@@ -247,6 +247,7 @@ mod tests {
     #[test]
     fn names_in_a_listing_cannot_become_markup() {
         assert_eq!(escape("<b>\"&"), "&lt;b&gt;&quot;&amp;");
-        assert_eq!(percent_encode("a\"b"), "a%22b");
+        let link = utf8_percent_encode("a\"b", ESCAPED_IN_LINKS);
+        assert_eq!(link.to_string(), "a%22b");
     }
 }

@@ -27,7 +27,6 @@ use std::time::Duration;
 use allotment_agent::RunError;
 use allotment_operator::host::{hostname, state_folder, user};
 use allotment_security::SiteCertificate;
-use anyhow::Context as _;
 
 use crate::exit::usage;
 use crate::{output, signals};
