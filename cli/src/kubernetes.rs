@@ -1,6 +1,5 @@
 //! `allot kubernetes`: upstream's control plane as apps, and the framework that supplies its nodes.
 
-mod apps;
 mod backup;
 mod config;
 mod down;
@@ -10,19 +9,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use allotment_framework_sdk::runtime::{Descriptor, StartError};
-use allotment_kubernetes::plane::Installation;
 use allotment_kubernetes::{Config, NAME};
-use allotment_proto::allot::SecretPath;
-use allotment_proto::allot::secrets_client::SecretsClient;
-use anyhow::Context as _;
 
 use crate::components::framework::Flags;
 use crate::components::{self, Role};
 use crate::context::Context;
-use crate::exit::Failure;
-
-/// The secret with the settings and keys.
-const INSTALLATION: &str = "/kubernetes/installation";
 
 /// Only for the defaults of the common flags: `allot local` and `allot setup` do not run it.
 const DESCRIPTOR: Descriptor = Descriptor {
@@ -130,27 +121,4 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// The stored settings and keys, if `up` has run.
-async fn find_installation(ctx: &Context) -> anyhow::Result<Option<Installation>> {
-    let path = INSTALLATION.to_owned();
-    match SecretsClient::new(ctx.leader().await?)
-        .get(SecretPath { path })
-        .await
-    {
-        Ok(found) => serde_json::from_slice(&found.into_inner().value).with_context(|| {
-            format!("the secret {INSTALLATION} is damaged; restore it, or delete it to start again")
-        }),
-        Err(status) if status.code() == tonic::Code::NotFound => Ok(None),
-        Err(status) => Err(ctx.refused(&status)),
-    }
-}
-
-async fn installation(ctx: &Context) -> anyhow::Result<Installation> {
-    let missing =
-        "this cluster has no Kubernetes control plane; start one with `allot kubernetes up`";
-    Ok(find_installation(ctx)
-        .await?
-        .ok_or_else(|| Failure::NotFound(missing.to_owned()))?)
 }

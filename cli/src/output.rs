@@ -5,6 +5,7 @@
 //!
 //! - `table`: columns in the width there is. `time`: instants and durations.
 
+mod progress;
 mod table;
 mod time;
 
@@ -12,12 +13,13 @@ use std::io::{IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-pub(crate) use allotment_operator::view::{mib, short};
+pub(crate) use allotment_operator::view::{clock, mib, short};
 use anyhow::Context as _;
 use console::{Style, Term};
 use serde::Serialize;
 
-pub(crate) use time::{age, clock, duration};
+pub(crate) use progress::Progress;
+pub(crate) use time::{age, duration};
 
 /// How to print an answer: aligned columns for people, JSON and YAML with every field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -269,6 +271,11 @@ pub(crate) fn paint(text: &str, tone: Tone, colours: bool) -> String {
     }
     .apply_to(text)
     .to_string()
+}
+
+/// Prints a line on stderr, without a prefix.
+pub(crate) fn status_line(text: &str) {
+    error_bytes(format!("{}\n", lines(text)).as_bytes());
 }
 
 #[cfg(test)]

@@ -1,20 +1,13 @@
 //! `allot run`: one task, its output streamed, its exit code returned.
 //!
 //! - `task`: what is to run, from the command line; `container`: what it runs in.
-//! - [`ports`]: ports of the agent that lead to it.
-//! - [`once`]: which offer to use and how far the task is, without sockets.
 //! - [`streams`]: the task's output as it grows; `terminal`: somebody who types to it.
-//! - [`waiting`]: why it does not run yet; `progress`: how far its agent is with it.
+//! - [`allotment_run`]: the framework that places the task.
 
 mod container;
-mod defaults;
-mod once;
-mod ports;
-mod progress;
 mod streams;
 mod task;
 mod terminal;
-mod waiting;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -23,19 +16,18 @@ use std::time::Duration;
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::scheduling::{RunTime, Workload as _};
 use allotment_framework_sdk::{Config, Event, Sandboxes, Scheduler, Update, runtime};
-use allotment_proto::allot::{
-    AttachStart, GetAgentRequest, ListAgentsRequest, WaitReason, WhyRequest,
-};
-use allotment_types::{AgentId, Fixed, Role};
+use allotment_proto::allot::AttachStart;
+use allotment_run::defaults;
+use allotment_run::once::{Once, Stage};
+use allotment_run::queries::{locate, reasons};
+use allotment_types::{Fixed, Role};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::amount;
 use crate::context::Context;
 use crate::exit::{self, Failure};
-use crate::output;
-use once::{Once, Stage};
-pub(crate) use progress::Progress;
+use crate::output::{self, Progress, status_line as note};
 use streams::Streams;
 pub(crate) use task::variables;
 use terminal::Typing;
@@ -381,7 +373,7 @@ impl Job<'_> {
 
     /// Says, once for each reason, what the task waits for.
     async fn explain(&mut self) {
-        let text = match self.reasons().await {
+        let text = match reasons(self.ctx, &self.scheduler, &self.once).await {
             Ok(text) => text,
             // Nothing is worse than before: the task waits, and nobody knows why.
             Err(error) => format!("waiting for an offer; cannot determine why: {error:#}"),
@@ -390,54 +382,6 @@ impl Job<'_> {
             note(&text);
             self.told = text;
         }
-    }
-
-    async fn reasons(&self) -> anyhow::Result<String> {
-        // The agents say more about these kinds, but nothing about pools.
-        let says_more = |reason: &&WaitReason| {
-            !["too-large", "no-agent", "occupied"].contains(&reason.kind.as_str())
-                || reason.advice.contains("pool")
-        };
-        if let Some(reason) = self.scheduler.plan().reason(once::DEMAND).filter(says_more) {
-            return Ok(format!(
-                "waiting for an offer of {}: {}\n  {}",
-                waiting::amounts(&self.once.task().resources),
-                reason.cause,
-                reason.advice
-            ));
-        }
-        let asked = async {
-            let mut operator = self.ctx.operator().await?;
-            let agents = operator.list_agents(ListAgentsRequest {}).await;
-            let agents = agents
-                .map_err(|s| self.ctx.refused(&s))?
-                .into_inner()
-                .agents;
-            let asked = &self.once.task().resources;
-            if let Some(text) = waiting::outlasts(asked, self.once.run_time(), &agents) {
-                return Ok(text);
-            }
-            let mut text = waiting::explain(asked, self.once.ports(), &agents);
-            // Where there is room, only the allocator knows why it goes to others.
-            if let Some(framework) = self.scheduler.framework()
-                && waiting::has_room(asked, &agents)
-                && let Ok(why) = operator
-                    .why(WhyRequest {
-                        subject: framework.to_string(),
-                        kind: None,
-                    })
-                    .await
-            {
-                for line in &why.into_inner().lines {
-                    text.push_str("\n  ");
-                    text.push_str(line);
-                }
-            }
-            Ok(text)
-        };
-        tokio::time::timeout(NEXT_NOTICE, asked)
-            .await
-            .unwrap_or_else(|_| anyhow::bail!("the master does not respond"))
     }
 
     /// Copies what is left of the output and says with which code to exit.
@@ -468,17 +412,6 @@ impl Job<'_> {
         let _unsent = self.scheduler.call_all(acknowledgement).await;
         exit_code(&update, self.signalled)
     }
-}
-
-/// The agent's present URL. That of a relayed agent changes with the leader.
-async fn locate(ctx: &Context, agent: Option<&AgentId>) -> Option<String> {
-    let agent_id = agent?.to_string();
-    let asked = async {
-        let mut operator = ctx.operator().await.ok()?;
-        operator.get_agent(GetAgentRequest { agent_id }).await.ok()
-    };
-    let view = tokio::time::timeout(FIRST_NOTICE, asked).await.ok()??;
-    Some(view.into_inner().url)
 }
 
 /// Waits until copying the output fails; for ever when nothing is copied.
@@ -513,10 +446,6 @@ fn exit_code(update: &Update, signalled: Option<u8>) -> anyhow::Result<u8> {
         }
         (None, None) => anyhow::bail!("the task did not complete: {message} ({state})"),
     }
-}
-
-fn note(text: &str) {
-    output::error_bytes(format!("{}\n", output::lines(text)).as_bytes());
 }
 
 #[cfg(test)]

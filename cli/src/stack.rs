@@ -1,16 +1,10 @@
-//! `allot stack`: the edge of `allotment_stacks`, which acts with the caller's permissions.
+//! `allot stack`: flags and output. [`allotment_stacks::edge`] acts on the cluster.
 //!
-//! - `template`: the flags and files of a template. `identity`: the caller and the stack's name.
-//! - `change`: apply, rollback and rm. `lease`: one of those at a time. `secrets`: secret inputs.
-//! - `session`, `resources`, `jobs`: the engine's view of the cluster. `view`: what is printed.
+//! - `template`: the flags and files of a template. `change`: apply, rollback and rm.
+//! - `view`, `reporter`: what is printed.
 
 mod change;
-mod identity;
-mod jobs;
-mod lease;
-mod resources;
-mod secrets;
-mod session;
+mod reporter;
 mod template;
 mod view;
 

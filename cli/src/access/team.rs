@@ -2,18 +2,15 @@
 
 use std::process::ExitCode;
 
-use allotment_operator::access::{Team, teams_of};
+use allotment_operator::access::{Team, create_group, teams_of};
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{MakeToken, SetQuotaRequest, SetWeightRequest, TeamMembers};
 use allotment_security::private;
-use hyper::Method;
-use serde_json::json;
 
 use super::{change, change_and_tell, list};
 use crate::context::Context;
 use crate::output::{self, Cell, Row, Watch};
 use crate::role::{Amounts, amounts};
-use crate::rpc::Peer;
 
 /// Arguments of `allot team`.
 #[derive(Debug, clap::Args)]
@@ -150,14 +147,6 @@ async fn set_share(ctx: &Context, args: &Add) -> anyhow::Result<()> {
         .iter()
         .for_each(|warning| output::note(warning));
     Ok(())
-}
-
-/// Without `apps` or `groups`, this leaves the contents of an existing group alone.
-pub(crate) async fn create_group(ctx: &Context, team: &str) -> anyhow::Result<()> {
-    let url = format!("{}/v2/groups/{team}", ctx.services_url().await?);
-    let body = json!({"id": format!("/{team}"), "enforceRole": true}).to_string();
-    let reply = crate::http::request(Peer::Services, Method::PUT, &url, Some(body.into())).await?;
-    reply.ok().map(drop)
 }
 
 impl Row for Team {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use allotment_operator::view::local;
+
 /// How the master writes an instant in a sentence: seconds since the epoch with three decimals,
 /// as in `until 1797558025.510s`. Ten digits are the years 2001 to 2286, eleven "never".
 const EPOCH_DIGITS: std::ops::RangeInclusive<usize> = 10..=11;
@@ -45,11 +47,6 @@ fn epoch(number: &str) -> Option<String> {
     Some(local(then, "%Y-%m-%d %H:%M:%S"))
 }
 
-fn local(then: jiff::Timestamp, format: &str) -> String {
-    let local = then.to_zoned(jiff::tz::TimeZone::system());
-    local.strftime(format).to_string()
-}
-
 /// A duration for people, two units at most: `3s`, `4m 20s`, `2h 5m`, `3d 4h`.
 pub(crate) fn duration(duration: Duration) -> String {
     let secs = duration.as_secs();
@@ -79,19 +76,6 @@ pub(crate) fn age(unix_seconds: f64) -> String {
     let then = (unix_seconds * 1000.0) as i64;
     let millis = u64::try_from(now.saturating_sub(then)).unwrap_or(0);
     duration(Duration::from_millis(millis))
-}
-
-/// Local date and time of a Unix time in seconds.
-pub(crate) fn clock(unix_seconds: f64) -> String {
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "times of this era in milliseconds fit; others saturate and are refused below"
-    )]
-    let then = jiff::Timestamp::from_millisecond((unix_seconds * 1000.0) as i64);
-    then.map_or_else(
-        |_| "-".to_owned(),
-        |then| local(then, "%Y-%m-%d %H:%M:%S%.3f"),
-    )
 }
 
 #[cfg(test)]

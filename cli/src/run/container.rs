@@ -8,11 +8,11 @@ use allotment_proto::mesos;
 use allotment_proto::mesos::container_info::docker_info::Network;
 use allotment_proto::mesos::container_info::{DockerInfo, Type};
 use allotment_proto::mesos::volume::Mode;
+use allotment_run::ports::{self, Published};
 use clap::ValueHint;
 use clap_complete::CompletionCandidate;
 use clap_complete::engine::ArgValueCandidates;
 
-use super::ports::{self, Published};
 use crate::exit::Failure;
 
 /// Folders that a container gets anew are kept here in its sandbox.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use allotment_framework_sdk::{Task, TerminalSize};
+use allotment_run::ports::Published;
 use allotment_types::{Resources, TaskId};
 
 use super::Args;
-use super::ports::Published;
 use crate::exit::Failure;
 
 /// What is to run, and which ports lead to it.

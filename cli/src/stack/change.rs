@@ -2,17 +2,18 @@
 
 use std::io::IsTerminal as _;
 
+use allotment_stacks::edge::identity::Identity;
+use allotment_stacks::edge::lease::Lease;
+use allotment_stacks::edge::session::Session;
+use allotment_stacks::edge::{Files, jobs, secrets};
 use allotment_stacks::engine::{Action, Goal, Options, Outcome, Plan, Run, Source};
 use allotment_stacks::placeholder::Values;
 use allotment_stacks::template::Severity;
 use allotment_stacks::{Kind, Stack, StackName};
 use anyhow::{anyhow, ensure};
 
-use super::identity::Identity;
-use super::lease::Lease;
-use super::session::{self, Session};
-use super::template::{self, Files, Loaded, Report};
-use super::{Pace, Stored, secrets, view};
+use super::template::{self, Loaded, Report};
+use super::{Pace, Stored, reporter, view};
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Format};
@@ -39,7 +40,7 @@ async fn locked(
         .name()
         .map_or_else(allotment_operator::host::user, str::to_owned);
     let lease = tokio::select! {
-        lease = Lease::acquire(session::store(ctx)?, name, &who) => lease?,
+        lease = Lease::acquire(ctx, name, &who) => lease?,
         () = &mut interrupted => return Err(anyhow!("interrupted; nothing was changed")),
     };
     let ended = tokio::select! {
@@ -69,11 +70,11 @@ pub(super) async fn apply(
         files,
     } = args.load(&text, &name, identity.is_secured, known.clone())?;
     report.check(Severity::Blocked, REJECTED)?;
-    super::jobs::check(&goal.stack, &files.directory, &values)?;
+    jobs::check(ctx, &goal.stack, &files.directory, &values)?;
     locked(ctx, &name, &identity, async |lease| {
         let is_current = secrets::load(ctx, &name).await? == known;
         ensure!(is_current, "stack {name} was changed by another command meanwhile; nothing was changed here, so run this one again");
-        let mut session = Session::new(ctx, &name, files, Some(lease))?;
+        let mut session = Session::new(ctx, &name, files, Some(lease), reporter::terminal(ctx))?;
         let mut run = session.run(values, args.options(identity.caller.clone())).await?;
         run.rolls_back = rolls_back;
         perform(ctx, &mut run, &goal, report, pace).await
@@ -91,7 +92,8 @@ pub(super) async fn restore(ctx: &Context, args: &Stored, target: Target) -> any
             adopt: false,
             delete_volumes: args.delete_volumes,
         };
-        let mut session = Session::new(ctx, &name, Files::default(), lease)?;
+        let mut session =
+            Session::new(ctx, &name, Files::default(), lease, reporter::terminal(ctx))?;
         let mut run = session.run(values, options).await?;
         // An apply that was killed early may have stored nothing but secrets.
         if run.state.head.is_none() && run.state.records.is_empty() && run.values.stored.is_empty()
@@ -160,7 +162,7 @@ async fn perform(
     secrets::store(ctx, &name, &goal.stack, &mut run.values).await?;
     run.timeout = pace.timeout;
     let (outcome, is_removed) = (run.apply(goal, plan).await, goal.source == Source::Nothing);
-    run.cluster.progress.end();
+    run.cluster.progress.end_wait();
     // A failed apply may leave secrets behind. The next successful one deletes them.
     let outcome = outcome?;
     if !run.values.stored.is_empty() {

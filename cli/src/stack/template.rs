@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 
 use allotment_security::Caller;
 use allotment_stacks::StackName;
+use allotment_stacks::edge::identity::Identity;
+use allotment_stacks::edge::session::Session;
+use allotment_stacks::edge::{Files, secrets};
 use allotment_stacks::engine::{self, Goal, Live, Options, Plan, Source, State};
 use allotment_stacks::placeholder::Values;
 use allotment_stacks::template::{
     self, Finding, Inputs, S3, Settings, Severity, TEXT_LEN_MAX, code,
 };
 
-use super::identity::Identity;
-use super::session::Session;
-use super::{secrets, view};
+use super::{reporter, view};
 use crate::context::Context;
 use crate::exit::Failure;
 
@@ -62,14 +63,6 @@ pub(super) struct Loaded {
 pub(super) struct Report {
     pub(super) findings: Vec<Finding>,
     lines: BTreeMap<String, usize>,
-}
-
-/// What applying a template needs of this machine.
-#[derive(Default)]
-pub(super) struct Files {
-    pub(super) directory: PathBuf,
-    pub(super) code: BTreeMap<String, Vec<code::Part>>,
-    pub(super) s3: Option<S3>,
 }
 
 impl Report {
@@ -272,7 +265,7 @@ pub(super) async fn plan(ctx: &Context, args: &Args, is_offline: bool) -> anyhow
         mut report,
         files,
     } = args.load(&text, &name, identity.is_secured, secrets)?;
-    let mut session = Session::new(ctx, &name, files, None)?;
+    let mut session = Session::new(ctx, &name, files, None, reporter::terminal(ctx))?;
     let mut run = session.run(values, args.options(identity.caller)).await?;
     let plan = run.plan(&goal).await;
     report.add(&plan);

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use allotment_stacks::edge::identity::Identity;
+use allotment_stacks::edge::session::{self, Session};
+use allotment_stacks::edge::{Files, lease, secrets};
 use allotment_stacks::engine::{
     Action, Goal, HEADS, Head, Health, Observed, Options, Phase, Plan, Source, State, Status, Step,
     lease_key,
@@ -12,10 +15,7 @@ use allotment_stacks::{Kind, Stack, StackName};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::identity::Identity;
-use super::session::{self, Session};
-use super::template::Files;
-use super::{lease, secrets};
+use super::reporter;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Cell, Format, Row, Watch};
@@ -301,7 +301,7 @@ pub(super) async fn show(ctx: &Context, name: &StackName) -> anyhow::Result<()> 
         lease::holder(&session::store(ctx)?, &lease_key(&name)).await?,
     );
     let locked_by = locked_by.map(|entry| String::from_utf8_lossy(&entry.value).into_owned());
-    let mut session = Session::new(ctx, &name, Files::default(), None)?;
+    let mut session = Session::new(ctx, &name, Files::default(), None, reporter::terminal(ctx))?;
     let mut run = session
         .run(
             values,

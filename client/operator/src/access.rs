@@ -6,10 +6,13 @@ use allotment_proto::allot::{
     AccessView, ChangeAccessRequest, ChangeAccessResponse, ListAccessRequest,
 };
 use allotment_security::teams;
+use hyper::Method;
 use serde::Serialize;
+use serde_json::json;
 
 use crate::ClusterClient;
 use crate::leader::Leader;
+use crate::rpc::Peer;
 
 pub async fn client(ctx: &ClusterClient) -> anyhow::Result<AccessClient<Leader>> {
     Ok(AccessClient::new(ctx.leader().await?))
@@ -48,4 +51,12 @@ pub fn teams_of(access: &AccessView) -> Vec<Team> {
         }
     };
     access.teams.iter().map(team).collect()
+}
+
+/// Without `apps` or `groups`, this leaves the contents of an existing group alone.
+pub async fn create_group(ctx: &ClusterClient, team: &str) -> anyhow::Result<()> {
+    let url = format!("{}/v2/groups/{team}", ctx.services_url().await?);
+    let body = json!({"id": format!("/{team}"), "enforceRole": true}).to_string();
+    let reply = crate::http::request(Peer::Services, Method::PUT, &url, Some(body.into())).await?;
+    reply.ok().map(drop)
 }

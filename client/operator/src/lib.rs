@@ -5,6 +5,7 @@
 //! - [`failure`]: the errors that have their own exit code.
 //! - [`access`], [`framework`], [`master`], [`network`], [`node`], [`role`], [`secret`], [`task`]:
 //!   the calls that several commands share. [`view`]: helpers for their results.
+//! - [`why`]: explanations of apps and jobs. [`doctor`]: checks of the host and the cluster.
 //! - [`host`], [`clock`]: the local machine.
 //!
 //! This crate parses no arguments and prints nothing. Its API is internal to the workspace.
@@ -13,6 +14,7 @@ pub mod access;
 pub mod clock;
 mod cluster;
 pub mod discover;
+pub mod doctor;
 pub mod failure;
 pub mod framework;
 pub mod host;
@@ -26,5 +28,6 @@ pub mod rpc;
 pub mod secret;
 pub mod task;
 pub mod view;
+pub mod why;
 
 pub use cluster::{ClusterClient, base_url};

@@ -80,6 +80,24 @@ pub fn short(number: f64) -> String {
     if text == "-0" { "0" } else { text }.to_owned()
 }
 
+pub fn local(then: jiff::Timestamp, format: &str) -> String {
+    let local = then.to_zoned(jiff::tz::TimeZone::system());
+    local.strftime(format).to_string()
+}
+
+/// Local date and time of a Unix time in seconds.
+pub fn clock(unix_seconds: f64) -> String {
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "times of this era in milliseconds fit; others saturate and are refused below"
+    )]
+    let then = jiff::Timestamp::from_millisecond((unix_seconds * 1000.0) as i64);
+    then.map_or_else(
+        |_| "-".to_owned(),
+        |then| local(then, "%Y-%m-%d %H:%M:%S%.3f"),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

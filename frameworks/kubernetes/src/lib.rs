@@ -12,6 +12,7 @@
 mod cluster_tests;
 mod core;
 mod edge;
+pub mod installer;
 pub mod plane;
 mod spec;
 

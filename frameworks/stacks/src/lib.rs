@@ -2,10 +2,12 @@
 //!
 //! - [`template`] reads TOSCA or CloudFormation into a [`Stack`].
 //! - [`engine`] compares a stack with the cluster, and applies the difference.
+//! - [`edge`] connects the engine to a real cluster.
 //! - [`placeholder`] keeps secrets, and values that are known only later, out of both.
 //!
 //! There is no daemon: `allot stack` drives the engine with its caller's permissions.
 
+pub mod edge;
 pub mod engine;
 mod name;
 pub mod placeholder;

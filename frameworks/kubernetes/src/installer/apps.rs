@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use allotment_kubernetes::NAME;
-use allotment_kubernetes::plane::{Installation, PROGRAMS};
-use hyper::{Method, StatusCode};
+use ::http::{Method, StatusCode};
+use allotment_operator::ClusterClient;
+use allotment_operator::http::{self, Reply};
+use allotment_operator::rpc::Peer;
 use serde_json::{Value, json};
 
-use crate::context::Context;
-use crate::http::{self, Reply};
-use crate::output;
-use crate::rpc::Peer;
+use crate::NAME;
+use crate::plane::{Installation, PROGRAMS};
 
 const POLL: Duration = Duration::from_millis(200);
 /// How long a wait stays silent.
@@ -25,12 +24,14 @@ pub(super) fn names() -> Vec<&'static str> {
 
 pub(super) struct Apps {
     url: String,
+    ctx: ClusterClient,
 }
 
 impl Apps {
-    pub(super) async fn find(ctx: &Context) -> anyhow::Result<Self> {
+    pub(super) async fn find(ctx: &ClusterClient) -> anyhow::Result<Self> {
         Ok(Self {
             url: ctx.services_url().await?,
+            ctx: ctx.clone(),
         })
     }
 
@@ -105,7 +106,7 @@ impl Apps {
                 .ok()?;
             }
         }
-        wait(TIMEOUT, async || self.unsettled().await).await
+        wait(&self.ctx, TIMEOUT, async || self.unsettled().await).await
     }
 
     /// What is wrong with the first app that does not run as it should.
@@ -145,12 +146,13 @@ impl Apps {
             Some(problem) => Ok(Some(problem)),
             None => installation.unready().await,
         };
-        wait(limit, check).await
+        wait(&self.ctx, limit, check).await
     }
 }
 
 /// Polls until `check` finds no problem.
 pub(super) async fn wait(
+    ctx: &ClusterClient,
     limit: Duration,
     mut check: impl AsyncFnMut() -> anyhow::Result<Option<String>>,
 ) -> anyhow::Result<()> {
@@ -160,7 +162,7 @@ pub(super) async fn wait(
             anyhow::bail!("gave up after {} s: {problem}", limit.as_secs());
         }
         if start.elapsed() >= NOTE_AFTER && !told.contains(&problem) {
-            output::note(&format!("waiting: {problem}"));
+            ctx.note(&format!("waiting: {problem}"));
             told.push(problem);
         }
         tokio::time::sleep(POLL).await;

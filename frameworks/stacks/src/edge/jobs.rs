@@ -5,23 +5,23 @@ use std::path::Path;
 
 use allotment_batch::client::Batch;
 use allotment_batch::submit::{self, Machine};
+use allotment_operator::ClusterClient;
+use allotment_operator::failure::Failure;
+use allotment_operator::rpc::{self, Peer};
 use allotment_proto::allot::{
     ClusterSubmission, FileTransfer, JobActionRequest, JobClusterView, JobContainer, JobSelection,
     JobSpec, JobVariable, JobVariables, ListClustersRequest, ListJobsRequest, ProcRun,
     ReserveClustersRequest, StringList, SubmitJobsRequest, WaitJobsRequest,
 };
-use allotment_stacks::engine::{Health, Observed, Record};
-use allotment_stacks::placeholder::Values;
-use allotment_stacks::{Job, Kind, Resource, Stack};
 use anyhow::{anyhow, ensure};
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::resources::{Found, Wanted};
 use super::session::Session;
-use crate::exit::Failure;
-use crate::job::connect;
-use crate::output;
+use crate::engine::{Health, Observed, Record};
+use crate::placeholder::Values;
+use crate::{Job, Kind, Resource, Stack};
 
 fn selection(clusters: Vec<u32>) -> JobSelection {
     JobSelection {
@@ -96,7 +96,12 @@ fn clusters(
 }
 
 /// Reads all submit files. `plan` does not, because a submit file can run commands.
-pub(super) fn check(stack: &Stack, directory: &Path, values: &Values) -> Result<(), Failure> {
+pub fn check(
+    ctx: &ClusterClient,
+    stack: &Stack,
+    directory: &Path,
+    values: &Values,
+) -> Result<(), Failure> {
     for Resource { name, spec, .. } in stack.resources.iter().filter(|it| it.kind == Kind::Job) {
         let read = clusters(name, &values.show_all(spec), directory, 1);
         let (_, warnings) = read.map_err(|error| {
@@ -106,9 +111,17 @@ pub(super) fn check(stack: &Stack, directory: &Path, values: &Values) -> Result<
         })?;
         warnings
             .iter()
-            .for_each(|warning| output::note(&format!("job {name}: {warning}")));
+            .for_each(|warning| ctx.note(&format!("job {name}: {warning}")));
     }
     Ok(())
+}
+
+async fn connect(ctx: &ClusterClient) -> anyhow::Result<Batch> {
+    let url = ctx.batch_url().await?;
+    let channel = rpc::connect(Peer::Batch, &url).await?;
+    Ok(Batch::new(channel, url, |url, status| {
+        rpc::refused(Peer::Batch, url, status)
+    }))
 }
 
 async fn queued(batch: &mut Batch) -> anyhow::Result<BTreeMap<u32, JobClusterView>> {

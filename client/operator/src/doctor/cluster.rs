@@ -8,7 +8,7 @@ use allotment_proto::allot::{
 
 use super::facts::{Cluster, Probe, cause};
 use super::{Check, Finding, Status, host};
-use crate::context::base_url;
+use crate::base_url;
 
 const SUBJECT: &str = "cluster";
 /// Leases and times in logs tolerate this many seconds between clocks.
@@ -195,7 +195,7 @@ fn open_token(token: &TokenView) -> Option<Finding> {
         Some(n @ 1..) if token.kind == "master" => format!("{n} more uses"),
         Some(_) => return None,
     };
-    let (id, until) = (&token.id, crate::output::clock(token.ends_at));
+    let (id, until) = (&token.id, crate::view::clock(token.ends_at));
     Some(Check("tokens", &format!("token {id}")).found(
         Status::Warning,
         format!(

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::note;
 use crate::output;
 
 /// What was said last.
@@ -27,7 +26,7 @@ impl Progress {
             let bar = self.bar.get_or_insert_with(spinner);
             bar.set_message(output::readable(text));
         } else {
-            note(text);
+            output::status_line(text);
         }
     }
 

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use allotment_operator::ClusterClient;
 use allotment_proto::allot::SecretPath;
 use allotment_proto::allot::secrets_client::SecretsClient;
-use allotment_stacks::placeholder::{Placeholder, Values};
-use allotment_stacks::{Stack, StackName};
 
-use crate::context::Context;
+use crate::placeholder::{Placeholder, Values};
+use crate::{Stack, StackName};
 
 /// The values of earlier applies, by id.
-pub(super) async fn load(
-    ctx: &Context,
+pub async fn load(
+    ctx: &ClusterClient,
     name: &StackName,
 ) -> anyhow::Result<BTreeMap<String, String>> {
     let (mut client, path) = (SecretsClient::new(ctx.leader().await?), name.secrets_path());
@@ -40,8 +40,8 @@ pub(super) async fn load(
 }
 
 /// Stores the new values that `stack` uses.
-pub(super) async fn store(
-    ctx: &Context,
+pub async fn store(
+    ctx: &ClusterClient,
     name: &StackName,
     stack: &Stack,
     values: &mut Values,
@@ -64,8 +64,8 @@ pub(super) async fn store(
 }
 
 /// Deletes the stored values that are not in use.
-pub(super) async fn prune(
-    ctx: &Context,
+pub async fn prune(
+    ctx: &ClusterClient,
     name: &StackName,
     values: &Values,
     in_use: &BTreeSet<String>,

@@ -1,6 +1,6 @@
 //! One task, from the first fitting offer to its end: decisions only.
 //!
-//! Sockets, output and Ctrl-C are left to [`super`].
+//! Sockets, output and Ctrl-C are left to the caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,11 +17,11 @@ use allotment_types::{AgentId, Role, TaskId};
 use super::ports::{self, Published};
 
 /// The key of the task's demand.
-pub(super) const DEMAND: &str = "task";
+pub const DEMAND: &str = "task";
 
 /// How far the task is.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Stage {
+pub enum Stage {
     /// No offer fitted yet.
     Waiting,
     /// Launched on the agent that serves at this URL.
@@ -37,7 +37,7 @@ pub(super) enum Stage {
 
 /// Runs one task once.
 #[derive(Debug)]
-pub(super) struct Once {
+pub struct Once {
     scheduler: OfferScheduler,
     task: Task,
     host_user: Option<String>,
@@ -55,7 +55,7 @@ pub(super) struct Once {
 }
 
 impl Once {
-    pub(super) fn new(
+    pub fn new(
         (task, host_user): (Task, Option<String>),
         ports: Vec<Published>,
         run_time: RunTime,
@@ -78,28 +78,28 @@ impl Once {
         }
     }
 
-    pub(super) fn stage(&self) -> &Stage {
+    pub fn stage(&self) -> &Stage {
         &self.stage
     }
 
-    pub(super) fn task(&self) -> &Task {
+    pub fn task(&self) -> &Task {
         &self.task
     }
 
-    pub(super) fn agent(&self) -> Option<&AgentId> {
+    pub fn agent(&self) -> Option<&AgentId> {
         self.agent.as_ref()
     }
 
-    pub(super) const fn run_time(&self) -> RunTime {
+    pub const fn run_time(&self) -> RunTime {
         self.run_time
     }
 
-    pub(super) fn ports(&self) -> &[Published] {
+    pub fn ports(&self) -> &[Published] {
         &self.ports
     }
 
     /// Where its ports are reached, once it runs and once in all.
-    pub(super) fn reached(&mut self) -> Vec<String> {
+    pub fn reached(&mut self) -> Vec<String> {
         match self.stage {
             Stage::Running { .. } => std::mem::take(&mut self.reached),
             Stage::Waiting | Stage::Launched { .. } | Stage::Ended { .. } => Vec::new(),
@@ -107,7 +107,7 @@ impl Once {
     }
 
     /// Asks the task to end; after `grace` it is ended. A task that waits is never launched.
-    pub(super) fn kill(&mut self, grace: Duration) {
+    pub fn kill(&mut self, grace: Duration) {
         self.is_killed = true;
         self.scheduler.all_demand_changed();
         if self.is_live() {

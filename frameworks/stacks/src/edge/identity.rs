@@ -2,23 +2,24 @@
 
 use std::collections::BTreeSet;
 
+use allotment_operator::ClusterClient;
+use allotment_operator::failure::Failure;
 use allotment_proto::allot::WhoAmIRequest;
 use allotment_proto::allot::access_client::AccessClient;
 use allotment_security::{Caller, Kind, Object, Right};
-use allotment_stacks::StackName;
 
-use crate::context::Context;
-use crate::exit::Failure;
+use crate::StackName;
 
-pub(super) struct Identity {
+#[derive(Debug)]
+pub struct Identity {
     /// With the permissions that the masters report. The servers enforce them.
-    pub(super) caller: Caller,
+    pub caller: Caller,
     /// The cluster has users and teams.
-    pub(super) is_secured: bool,
+    pub is_secured: bool,
 }
 
 impl Identity {
-    pub(super) async fn find(ctx: &Context) -> anyhow::Result<Self> {
+    pub async fn find(ctx: &ClusterClient) -> anyhow::Result<Self> {
         let answer = AccessClient::new(ctx.leader().await?)
             .who_am_i(WhoAmIRequest {})
             .await;
@@ -42,12 +43,12 @@ impl Identity {
         })
     }
 
-    pub(super) fn is_administrator(&self) -> bool {
+    pub fn is_administrator(&self) -> bool {
         self.caller.can(Right::Administer, Object::Cluster)
     }
 
     /// The top-level paths that the caller was granted `run` for, apart from the queue's.
-    pub(super) fn teams(&self) -> BTreeSet<String> {
+    pub fn teams(&self) -> BTreeSet<String> {
         let paths = self
             .caller
             .grants()
@@ -64,7 +65,7 @@ impl Identity {
     }
 
     /// A member of one team need not name it.
-    pub(super) fn qualify(&self, name: &StackName) -> anyhow::Result<StackName> {
+    pub fn qualify(&self, name: &StackName) -> anyhow::Result<StackName> {
         if let Some(team) = name.team() {
             self.caller
                 .may(Right::Run, Object::App(&format!("/{team}")))?;

@@ -3,8 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use allotment_operator::master::{Answers, statuses};
-use allotment_operator::{access, network, node};
 use allotment_proto::allot::{
     AgentView, FrameworkView, HolderView, HostReport, ListFrameworksRequest, NetworkView, TokenView,
 };
@@ -12,10 +10,12 @@ use allotment_security::Credentials;
 use futures_util::{StreamExt as _, stream};
 use hyper::Method;
 
-use crate::context::{Context, base_url};
 use crate::http;
+use crate::master::check::{Verdict, verdict};
+use crate::master::{Answers, statuses};
 use crate::rpc::Peer;
-use allotment_operator::master::check::{Verdict, verdict};
+use crate::{ClusterClient, base_url};
+use crate::{access, network, node};
 
 /// The data directory of the package.
 const PACKAGE_DATA: &str = "/var/lib/allot";
@@ -58,10 +58,10 @@ pub(super) struct Probe {
     pub(super) outcome: Result<Option<i64>, String>,
 }
 
-pub(super) fn host() -> Host {
+pub(super) fn host(firewall: Option<Vec<String>>) -> Host {
     let package = Some(PathBuf::from(PACKAGE_DATA)).filter(|directory| directory.exists());
     let wanted = package
-        .or_else(|| allotment_operator::host::state_folder("agent").ok())
+        .or_else(|| crate::host::state_folder("agent").ok())
         .unwrap_or_default();
     let existing = wanted.ancestors().find(|directory| directory.exists());
     let directory = existing.unwrap_or_else(|| Path::new("/")).to_owned();
@@ -70,7 +70,7 @@ pub(super) fn host() -> Host {
         report: allotment_client::host::report(&directory, &credentials),
         directory,
         cgroups: cgroups(),
-        firewall: allotment_agent::firewall_advice(),
+        firewall,
     }
 }
 
@@ -97,7 +97,7 @@ fn cgroups() -> Option<(u8, Vec<String>)> {
 
 /// # Errors
 /// Why no master responds.
-pub(super) async fn cluster(ctx: &Context) -> Result<Cluster, String> {
+pub(super) async fn cluster(ctx: &ClusterClient) -> Result<Cluster, String> {
     let (first, masters) = statuses(ctx).await.map_err(|failure| failure.to_string())?;
     let mut cluster = Cluster {
         quorum: verdict(&first, &masters),
@@ -128,7 +128,7 @@ pub(super) async fn cluster(ctx: &Context) -> Result<Cluster, String> {
 
 const NO_LEADER: &str = "no leader is elected";
 
-async fn frameworks(ctx: &Context) -> anyhow::Result<Vec<FrameworkView>> {
+async fn frameworks(ctx: &ClusterClient) -> anyhow::Result<Vec<FrameworkView>> {
     let listed = ctx
         .operator()
         .await?

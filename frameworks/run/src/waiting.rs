@@ -1,16 +1,14 @@
 //! Why a task is still waiting, in sentences: what it asks and what the nearest agent lacks.
 
-use allotment_agent::Config;
 use allotment_framework_sdk::demand::RunTime;
+use allotment_operator::view;
 use allotment_proto::allot::AgentView;
 use allotment_types::{Name, Resources};
 
 use super::ports::{self, Published};
-use crate::output;
-use crate::view;
 
 /// One sentence about what is `asked` and the agents as the master sees them.
-pub(super) fn explain(asked: &Resources, wanted: &[Published], agents: &[AgentView]) -> String {
+pub(crate) fn explain(asked: &Resources, wanted: &[Published], agents: &[AgentView]) -> String {
     let asks = format!("waiting for an offer of {}", amounts(asked));
     let offered = agents.iter().filter(|agent| is_offered(agent));
     if offered.clone().next().is_some()
@@ -90,7 +88,7 @@ pub(super) fn explain(asked: &Resources, wanted: &[Published], agents: &[AgentVi
 }
 
 /// The sentence for a task whose declared run time outlasts every agent.
-pub(super) fn outlasts(
+pub(crate) fn outlasts(
     asked: &Resources,
     run_time: RunTime,
     agents: &[AgentView],
@@ -102,7 +100,7 @@ pub(super) fn outlasts(
     let needed = (allotment_framework_sdk::runtime::now() + time).utc();
     let leaves_before = |agent: &AgentView| {
         let mut attributes = agent.attributes.iter().filter_map(|it| it.split_once(':'));
-        attributes.any(|(name, at)| name == Config::ENDS_AT_ATTRIBUTE && *at < *needed)
+        attributes.any(|(name, at)| name == allotment_proto::pools::ENDS_AT && *at < *needed)
     };
     (!agents.is_empty() && agents.iter().all(leaves_before)).then(|| {
         format!(
@@ -114,7 +112,7 @@ pub(super) fn outlasts(
 }
 
 /// Whether some agent could run it at once.
-pub(super) fn has_room(asked: &Resources, agents: &[AgentView]) -> bool {
+pub(crate) fn has_room(asked: &Resources, agents: &[AgentView]) -> bool {
     let mut offered = agents.iter().filter(|agent| is_offered(agent));
     offered.any(|agent| lacks(asked, agent).is_empty())
 }
@@ -163,7 +161,7 @@ fn score(lacks: &[Lack]) -> f64 {
     lacks.iter().map(|lack| lack.part).sum()
 }
 
-pub(super) fn amounts(resources: &Resources) -> String {
+pub(crate) fn amounts(resources: &Resources) -> String {
     let parts: Vec<_> = resources
         .scalars()
         .map(|(name, value)| amount(name, value.as_f64()))
@@ -174,8 +172,8 @@ pub(super) fn amounts(resources: &Resources) -> String {
 /// `cpus 1.5`, `mem 64 MiB`.
 fn amount(name: &Name, value: f64) -> String {
     let value = match name.as_str() {
-        "mem" | "disk" => output::mib(value),
-        _ => output::short(value),
+        "mem" | "disk" => view::mib(value),
+        _ => view::short(value),
     };
     format!("{name} {value}")
 }

@@ -13,17 +13,17 @@ use allotment_types::{Name, Ranges, Resources};
 
 /// A port of the command that others reach through one of the agent's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Published {
+pub struct Published {
     /// `None`: any that is offered.
     host: Option<u16>,
     port: u16,
     udp: bool,
     /// The agent's only address that has the port; `None`: all.
-    pub(super) address: Option<IpAddr>,
+    pub address: Option<IpAddr>,
 }
 
 /// What the task needs with its ports.
-pub(super) fn shape(task: &Task, wanted: &[Published]) -> Shape {
+pub fn shape(task: &Task, wanted: &[Published]) -> Shape {
     let mut shape = Shape::new(
         task.resources
             .clone()
@@ -38,7 +38,7 @@ pub(super) fn shape(task: &Task, wanted: &[Published]) -> Shape {
 }
 
 /// Reads `[[ADDRESS:]HOST:]PORT[/PROTOCOL]` as `docker run` does.
-pub(super) fn parse(text: &str) -> Result<Published, String> {
+pub fn parse(text: &str) -> Result<Published, String> {
     let (numbers, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let udp = match protocol {
         "tcp" => false,
@@ -76,7 +76,7 @@ pub(super) fn parse(text: &str) -> Result<Published, String> {
 
 /// `task` with ports of the offer, and where each of the command's is reached; `None` when the
 /// offer has less than the task wants.
-pub(super) fn fit(task: &Task, wanted: &[Published], offer: &Offer) -> Option<(Task, Vec<String>)> {
+pub fn fit(task: &Task, wanted: &[Published], offer: &Offer) -> Option<(Task, Vec<String>)> {
     if !offer.resources.contains(&task.resources) {
         return None;
     }
@@ -160,7 +160,7 @@ fn map(container: &mut ContainerInfo, taken: &[(u16, Published)]) {
 }
 
 /// What these agents lack of the ports that are wanted, and what they have; `None`: nothing.
-pub(super) fn lacking<'a>(
+pub fn lacking<'a>(
     wanted: &[Published],
     agents: impl Iterator<Item = &'a AgentView> + Clone,
 ) -> Option<String> {

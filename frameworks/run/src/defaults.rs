@@ -1,15 +1,14 @@
 //! What the user of a run is allowed: the default role and Unix account, and whether to go on.
 
+use allotment_operator::ClusterClient;
 use allotment_proto::allot::access_client::AccessClient;
 use allotment_proto::allot::{GetClusterRequest, WhoAmIRequest};
 use allotment_security::{Caller, Credentials, Object, Right};
 use allotment_types::Role;
 use tonic::Code;
 
-use crate::context::Context;
-
 /// `None` on an unsecured cluster, and on errors, which the subscription then reports.
-async fn caller(ctx: &Context) -> Option<Caller> {
+async fn caller(ctx: &ClusterClient) -> Option<Caller> {
     Credentials::of_process().ok()?.material()?;
     let mut access = AccessClient::new(ctx.leader().await.ok()?);
     let view = access.who_am_i(WhoAmIRequest {}).await.ok()?.into_inner();
@@ -23,7 +22,7 @@ async fn caller(ctx: &Context) -> Option<Caller> {
 
 /// The role `*` and the local account. Where those are not allowed, the user's first role and the
 /// account of their name in the cluster.
-pub(super) async fn role_and_account(ctx: &Context) -> (Role, String) {
+pub async fn role_and_account(ctx: &ClusterClient) -> (Role, String) {
     let local = allotment_operator::host::user();
     let Some(caller) = caller(ctx).await else {
         return (Role::star(), local);
@@ -38,7 +37,7 @@ pub(super) async fn role_and_account(ctx: &Context) -> (Role, String) {
 }
 
 /// Fails if the leader rejects the user, and not for any other reason.
-pub(super) async fn check_admitted(ctx: &Context) -> anyhow::Result<()> {
+pub async fn check_admitted(ctx: &ClusterClient) -> anyhow::Result<()> {
     let Ok(mut operator) = ctx.find_operator().await else {
         return Ok(());
     };

@@ -4,20 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use allotment_framework_sdk::Store;
-use allotment_stacks::engine::{
-    Cluster, Fault, Live, NAMESPACE, Op, Options, Record, Run, State, Write,
-};
-use allotment_stacks::placeholder::Values;
-use allotment_stacks::{Kind, Resource, StackName};
+use allotment_operator::ClusterClient;
+use allotment_operator::failure::Failure;
+use allotment_operator::{clock, why};
 use serde_json::Value;
 
 use super::lease::Lease;
-use super::template::Files;
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Format};
-use crate::run::Progress;
-use crate::{clock, why};
+use super::{Files, StackReporter};
+use crate::engine::{Cluster, Fault, Live, NAMESPACE, Op, Options, Record, Run, State, Write};
+use crate::placeholder::Values;
+use crate::{Kind, Resource, StackName};
 
 /// How long a request is repeated while its framework fails over.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -26,11 +22,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A shorter wait is not worth a line.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 
-pub(super) struct Session<'a> {
-    pub(super) ctx: &'a Context,
+pub struct Session<'a> {
+    pub(super) ctx: &'a ClusterClient,
     pub(super) name: StackName,
     pub(super) files: Files,
-    pub(super) progress: Progress,
+    pub progress: Box<dyn StackReporter>,
     /// Where each kind's framework was last found.
     pub(super) urls: BTreeMap<Kind, String>,
     /// The roles and hashes of the code that this command has uploaded.
@@ -43,7 +39,7 @@ pub(super) struct Session<'a> {
     looked: Instant,
 }
 
-pub(super) fn store(ctx: &Context) -> anyhow::Result<Store> {
+pub fn store(ctx: &ClusterClient) -> anyhow::Result<Store> {
     Ok(Store::new(&ctx.masters, NAMESPACE)?)
 }
 
@@ -52,17 +48,18 @@ fn failed(error: &anyhow::Error) -> Fault {
 }
 
 impl<'a> Session<'a> {
-    pub(super) fn new(
-        ctx: &'a Context,
+    pub fn new(
+        ctx: &'a ClusterClient,
         name: &StackName,
         files: Files,
         lease: Option<&'a Lease>,
+        progress: Box<dyn StackReporter>,
     ) -> anyhow::Result<Self> {
         Ok(Self {
             ctx,
             name: name.clone(),
             files,
-            progress: Progress::default(),
+            progress,
             urls: BTreeMap::new(),
             uploaded: BTreeSet::new(),
             store: store(ctx)?,
@@ -73,11 +70,7 @@ impl<'a> Session<'a> {
     }
 
     /// Reads the stack's state.
-    pub(super) async fn run(
-        &mut self,
-        values: Values,
-        options: Options,
-    ) -> anyhow::Result<Run<'_, Self>> {
+    pub async fn run(&mut self, values: Values, options: Options) -> anyhow::Result<Run<'_, Self>> {
         let name = self.name.clone();
         let state = State::load(self, name).await?;
         let now = jiff::Timestamp::now().as_duration().as_secs_f64();
@@ -97,7 +90,7 @@ impl<'a> Session<'a> {
             .ok_or_else(|| Fault::Aborted("this command does not hold the stack's lock".to_owned()))
     }
 
-    pub(super) async fn may_write(&self) -> Result<(), Fault> {
+    pub async fn may_write(&self) -> Result<(), Fault> {
         self.lease()?.check().await
     }
 
@@ -123,9 +116,15 @@ impl<'a> Session<'a> {
     }
 }
 
+impl std::fmt::Debug for Session<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Session").finish_non_exhaustive()
+    }
+}
+
 impl Drop for Session<'_> {
     fn drop(&mut self) {
-        self.progress.end();
+        self.progress.end_wait();
     }
 }
 
@@ -219,19 +218,14 @@ impl Cluster for Session<'_> {
     async fn pause(&mut self, reason: &str) -> Duration {
         let waited = self.changed.elapsed();
         if waited >= QUIET_TIME {
-            self.progress.tell(&format!("waiting for {reason}"));
+            self.progress.show_wait(&format!("waiting for {reason}"));
         }
         tokio::time::sleep((waited / 20).clamp(PAUSE_MIN, PAUSE_MAX)).await;
         std::mem::replace(&mut self.looked, clock::now()).elapsed()
     }
 
     fn tell(&mut self, text: &str) {
-        self.progress.end();
-        let line = format!("{}\n", output::lines(text));
-        // A closed pipe must not stop an apply halfway.
-        match self.ctx.output {
-            Format::Table => drop(output::text(&line)),
-            _ => output::error_bytes(line.as_bytes()),
-        }
+        self.progress.end_wait();
+        self.progress.report_step(text);
     }
 }

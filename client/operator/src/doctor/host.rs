@@ -4,6 +4,7 @@ use allotment_proto::allot::HostReport;
 
 use super::facts::Host;
 use super::{Check, Finding, Status};
+use crate::message::split_detail;
 
 const SUBJECT: &str = "this host";
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
@@ -77,7 +78,7 @@ fn cgroups(host: &Host) -> Finding {
 }
 
 pub(super) fn dropping_chain(subject: &str, advice: &str) -> Finding {
-    let (problem, fix) = advice.split_once("; ").unwrap_or((advice, advice));
+    let (problem, fix) = split_detail(advice).unwrap_or((advice, advice));
     let problem = format!("{problem}, unless a rule accepts it");
     Check("firewall", subject).found(Status::Warning, problem, fix)
 }

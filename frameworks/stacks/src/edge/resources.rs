@@ -6,15 +6,14 @@ use allotment_framework_sdk::runtime::Report;
 use allotment_functions::archive;
 use allotment_functions::definition::FunctionView;
 use allotment_functions::s3::Bucket;
-use allotment_operator::access;
+use allotment_operator::http::{self, Reply};
+use allotment_operator::rpc::Peer;
+use allotment_operator::{access, discover};
 use allotment_pools::core::view::PoolView;
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{
     MakeToken, ScalarView, SetQuotaRequest, SetWeightRequest, TeamMembers,
 };
-use allotment_stacks::engine::{Health, Observed, Record, Write};
-use allotment_stacks::template::code;
-use allotment_stacks::{Kind, Quota, Team, placeholder};
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -23,10 +22,9 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::session::Session;
-use crate::access::team;
-use crate::http::{self, Reply};
-use crate::rpc::Peer;
-use crate::{discover, output};
+use crate::engine::{Health, Observed, Record, Write};
+use crate::template::code;
+use crate::{Kind, Quota, Team, placeholder};
 
 /// S3 has no listing that every server allows, so buckets are asked for, several at a time.
 const BUCKETS_AT_ONCE: usize = 16;
@@ -43,7 +41,15 @@ impl Session<'_> {
         let url = match (self.urls.get(&kind), kind) {
             (Some(url), _) => return Ok(url.clone()),
             (None, Kind::App) => self.ctx.services_url().await?,
-            (None, Kind::Function) => crate::function::api::Api::find(self.ctx).await?.url,
+            (None, Kind::Function) => {
+                discover::framework(
+                    self.ctx,
+                    Peer::Functions,
+                    "functions",
+                    allotment_functions::PORT,
+                )
+                .await?
+            }
             (None, _) => {
                 discover::framework(self.ctx, Peer::Pools, "pools", allotment_pools::PORT).await?
             }
@@ -354,7 +360,7 @@ impl Session<'_> {
                     ..MakeToken::default()
                 };
                 access::change(ctx, Change::MakeToken(make)).await?;
-                output::note(&format!(
+                self.ctx.note(&format!(
                     "user {user} is new; `allot token add user {user}` prints a login token"
                 ));
             }
@@ -368,8 +374,8 @@ impl Session<'_> {
                 access::change(ctx, Change::RemoveTeam(of_team(surplus))).await?;
             }
         }
-        if let Err(error) = team::create_group(ctx, name).await {
-            output::note(&format!(
+        if let Err(error) = access::create_group(ctx, name).await {
+            self.ctx.note(&format!(
                 "the app group /{name} was not created: {error:#}. Members' apps there still run in the team's role"
             ));
         }
@@ -403,7 +409,7 @@ impl Session<'_> {
             .into_inner();
         set.warnings
             .iter()
-            .for_each(|warning| output::note(warning));
+            .for_each(|warning| self.ctx.note(warning));
         if set.role.weight != quota.weight {
             operator
                 .set_weight(SetWeightRequest {

@@ -4,12 +4,12 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use allotment_framework_sdk::{Entry, Expected, Store, StoreError, StoreOp};
-use allotment_stacks::StackName;
-use allotment_stacks::engine::{Fault, Op, lease_key};
+use allotment_operator::{ClusterClient, clock};
 use anyhow::bail;
 use tokio::sync::Mutex;
 
-use crate::{clock, output};
+use crate::StackName;
+use crate::engine::{Fault, Op, lease_key};
 
 /// How long a killed command blocks the next.
 const LEASE: Duration = Duration::from_secs(6);
@@ -19,7 +19,8 @@ const RENEWAL: Duration = Duration::from_millis(1500);
 const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
 
-pub(super) struct Lease {
+#[derive(Debug)]
+pub struct Lease {
     store: Store,
     key: String,
     /// Names this process, for people and for itself.
@@ -30,7 +31,7 @@ pub(super) struct Lease {
 }
 
 /// The lease of a stack, if a command holds it.
-pub(super) async fn holder(store: &Store, key: &str) -> Result<Option<Entry>, StoreError> {
+pub async fn holder(store: &Store, key: &str) -> Result<Option<Entry>, StoreError> {
     Ok(store
         .list(key)
         .await?
@@ -40,7 +41,8 @@ pub(super) async fn holder(store: &Store, key: &str) -> Result<Option<Entry>, St
 
 impl Lease {
     /// Fails if another command renews the lease, and waits if it only has to expire.
-    pub(super) async fn acquire(store: Store, name: &StackName, who: &str) -> anyhow::Result<Self> {
+    pub async fn acquire(ctx: &ClusterClient, name: &StackName, who: &str) -> anyhow::Result<Self> {
+        let store = super::session::store(ctx)?;
         let host = nix::unistd::gethostname().unwrap_or_default();
         let since = jiff::Timestamp::now().strftime("%FT%T%.3fZ");
         let own = format!(
@@ -70,7 +72,7 @@ impl Lease {
             while let Some(entry) = holder(&store, &key).await? {
                 let other = String::from_utf8_lossy(&entry.value);
                 match seen.replace(entry.version) {
-                    None => output::note(&format!(
+                    None => ctx.note(&format!(
                         "stack {name} is locked by {other:.300}; checking whether that command still runs"
                     )),
                     Some(version) if version == entry.version && begun.elapsed() < 2 * LEASE => {}
@@ -84,7 +86,7 @@ impl Lease {
     }
 
     /// Stores `ops` and renews the lease, unless it was lost.
-    pub(super) async fn commit(&self, ops: Vec<Op>) -> Result<(), Fault> {
+    pub async fn commit(&self, ops: Vec<Op>) -> Result<(), Fault> {
         let mut version = self.version.lock().await;
         let op = |(key, value): Op| match value {
             Some(value) => StoreOp::put(key, value),
@@ -127,7 +129,7 @@ impl Lease {
     }
 
     /// Makes sure that the lease outlasts a request that is about to be sent.
-    pub(super) async fn check(&self) -> Result<(), Fault> {
+    pub async fn check(&self) -> Result<(), Fault> {
         match self.renewed.get().elapsed() < LEASE / 2 {
             true => Ok(()),
             false => self.commit(Vec::new()).await,
@@ -135,7 +137,7 @@ impl Lease {
     }
 
     /// Renews the lease until that fails.
-    pub(super) async fn keep(&self) -> Fault {
+    pub async fn keep(&self) -> Fault {
         loop {
             tokio::time::sleep(RENEWAL).await;
             if let Err(fault) = self.commit(Vec::new()).await {
@@ -145,7 +147,7 @@ impl Lease {
     }
 
     /// If this fails, the lease expires.
-    pub(super) async fn release(&self) {
+    pub async fn release(&self) {
         let release = async {
             // A renewal may have been cancelled after it was sent, so the version is read.
             let entry = holder(&self.store, &self.key)

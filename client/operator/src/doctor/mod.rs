@@ -1,0 +1,76 @@
+//! The checks of `allot doctor`.
+//!
+//! `facts` gathers without judging. `host` and `cluster` are pure checks over the facts.
+
+mod cluster;
+mod facts;
+mod host;
+
+use serde::Serialize;
+
+use crate::ClusterClient;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Status {
+    Ok,
+    Skipped,
+    Warning,
+    Error,
+}
+
+/// The result of one check of one subject.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    pub check: &'static str,
+    pub subject: String,
+    pub status: Status,
+    pub message: String,
+    /// Set unless the status is `Ok`.
+    pub fix: Option<String>,
+}
+
+/// A check of one subject, before its result.
+#[derive(Debug, Clone, Copy)]
+struct Check<'a>(&'static str, &'a str);
+
+impl Check<'_> {
+    fn ok(self, message: impl Into<String>) -> Finding {
+        Finding {
+            check: self.0,
+            subject: self.1.to_owned(),
+            status: Status::Ok,
+            message: message.into(),
+            fix: None,
+        }
+    }
+
+    fn found(self, status: Status, message: impl Into<String>, fix: impl Into<String>) -> Finding {
+        Finding {
+            status,
+            fix: Some(fix.into()),
+            ..self.ok(message)
+        }
+    }
+
+    /// The problems, or one finding that says that there are none.
+    fn or_ok(self, mut problems: Vec<Finding>, message: impl Into<String>) -> Vec<Finding> {
+        if problems.is_empty() {
+            problems.push(self.ok(message));
+        }
+        problems
+    }
+}
+
+/// Checks this host and the cluster. `firewall` reads the problems of this host's firewall.
+pub async fn diagnose(ctx: &ClusterClient, firewall: fn() -> Option<Vec<String>>) -> Vec<Finding> {
+    // The cluster comes first, because contacting it renews the user's certificate.
+    let cluster = facts::cluster(ctx).await;
+    let now = jiff::Timestamp::now().as_second().unsigned_abs();
+    let mut findings = host::check(&facts::host(firewall()), now);
+    match cluster {
+        Ok(facts) => findings.extend(cluster::check(&facts, now)),
+        Err(reason) => findings.push(cluster::absent(&reason, ctx.is_named)),
+    }
+    findings
+}

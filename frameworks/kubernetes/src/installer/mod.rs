@@ -1,0 +1,44 @@
+//! Installs, removes and restores the control plane, with the caller's permissions.
+
+mod apps;
+mod down;
+mod restore;
+mod up;
+
+use allotment_operator::ClusterClient;
+use allotment_operator::failure::Failure;
+use allotment_proto::allot::SecretPath;
+use allotment_proto::allot::secrets_client::SecretsClient;
+use anyhow::Context as _;
+
+pub use self::down::{UninstallOptions, uninstall};
+pub use self::restore::restore;
+pub use self::up::{InstallOptions, install};
+use crate::plane::Installation;
+
+/// The secret with the settings and keys.
+const INSTALLATION: &str = "/kubernetes/installation";
+
+/// The stored settings and keys, if `up` has run.
+async fn find_installation(ctx: &ClusterClient) -> anyhow::Result<Option<Installation>> {
+    let path = INSTALLATION.to_owned();
+    match SecretsClient::new(ctx.leader().await?)
+        .get(SecretPath { path })
+        .await
+    {
+        Ok(found) => serde_json::from_slice(&found.into_inner().value).with_context(|| {
+            format!("the secret {INSTALLATION} is damaged; restore it, or delete it to start again")
+        }),
+        Err(status) if status.code() == tonic::Code::NotFound => Ok(None),
+        Err(status) => Err(ctx.refused(&status)),
+    }
+}
+
+/// The stored settings and keys.
+pub async fn installation(ctx: &ClusterClient) -> anyhow::Result<Installation> {
+    let missing =
+        "this cluster has no Kubernetes control plane; start one with `allot kubernetes up`";
+    Ok(find_installation(ctx)
+        .await?
+        .ok_or_else(|| Failure::NotFound(missing.to_owned()))?)
+}

@@ -1,0 +1,42 @@
+//! Restores the Kubernetes objects from a backup.
+
+use std::fs::File;
+use std::io::BufReader;
+use std::path::Path;
+
+use allotment_operator::ClusterClient;
+use allotment_operator::failure::usage;
+use anyhow::Context as _;
+
+use super::apps::{self, Apps};
+use super::installation;
+use crate::plane::backup;
+
+/// Replaces etcd's content with the backup in `file`, while the other programs are stopped.
+pub async fn restore(ctx: &ClusterClient, file: &Path) -> anyhow::Result<()> {
+    let installation = installation(ctx).await?;
+    let unusable =
+        |error: anyhow::Error| usage(format!("cannot restore {}: {error}", file.display()));
+    let open = || {
+        File::open(file)
+            .map(BufReader::new)
+            .map_err(|error| unusable(error.into()))
+    };
+    backup::check(&installation, open()?).map_err(unusable)?;
+    let (apps, names) = (Apps::find(ctx).await?, apps::names());
+    let (etcd, others) = names.split_at(1);
+    apps.scale(others, 0).await?;
+    apps.scale(etcd, 1).await?;
+    let silent = "etcd does not respond; see `allot app logs /kubernetes/etcd`";
+    apps::wait(ctx, apps::TIMEOUT, async || {
+        Ok((!backup::is_reachable(&installation).await).then(|| silent.to_owned()))
+    })
+    .await?;
+    let restored = backup::restore(&installation, open()?).await;
+    restored.context(
+        "the restore is incomplete and the API server is stopped; run this command again",
+    )?;
+    apps.scale(others, 1).await?;
+    apps.await_ready(&installation, apps::TIMEOUT).await?;
+    Ok(())
+}

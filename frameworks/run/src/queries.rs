@@ -1,0 +1,75 @@
+//! Asks the master about the task and its agent.
+
+use std::time::Duration;
+
+use allotment_framework_sdk::Scheduler;
+use allotment_operator::ClusterClient;
+use allotment_proto::allot::{GetAgentRequest, ListAgentsRequest, WaitReason, WhyRequest};
+use allotment_types::AgentId;
+
+use crate::once::{DEMAND, Once};
+use crate::waiting;
+
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCATE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Explains why the task has no offer yet.
+pub async fn reasons(
+    ctx: &ClusterClient,
+    scheduler: &Scheduler,
+    once: &Once,
+) -> anyhow::Result<String> {
+    // The agents say more about these kinds, but nothing about pools.
+    let says_more = |reason: &&WaitReason| {
+        !["too-large", "no-agent", "occupied"].contains(&reason.kind.as_str())
+            || reason.advice.contains("pool")
+    };
+    if let Some(reason) = scheduler.plan().reason(DEMAND).filter(says_more) {
+        return Ok(format!(
+            "waiting for an offer of {}: {}\n  {}",
+            waiting::amounts(&once.task().resources),
+            reason.cause,
+            reason.advice
+        ));
+    }
+    let asked = async {
+        let mut operator = ctx.operator().await?;
+        let agents = operator.list_agents(ListAgentsRequest {}).await;
+        let agents = agents.map_err(|s| ctx.refused(&s))?.into_inner().agents;
+        let asked = &once.task().resources;
+        if let Some(text) = waiting::outlasts(asked, once.run_time(), &agents) {
+            return Ok(text);
+        }
+        let mut text = waiting::explain(asked, once.ports(), &agents);
+        // Where there is room, only the allocator knows why it goes to others.
+        if let Some(framework) = scheduler.framework()
+            && waiting::has_room(asked, &agents)
+            && let Ok(why) = operator
+                .why(WhyRequest {
+                    subject: framework.to_string(),
+                    kind: None,
+                })
+                .await
+        {
+            for line in &why.into_inner().lines {
+                text.push_str("\n  ");
+                text.push_str(line);
+            }
+        }
+        Ok(text)
+    };
+    tokio::time::timeout(EXPLAIN_TIMEOUT, asked)
+        .await
+        .unwrap_or_else(|_| anyhow::bail!("the master does not respond"))
+}
+
+/// The agent's present URL. That of a relayed agent changes with the leader.
+pub async fn locate(ctx: &ClusterClient, agent: Option<&AgentId>) -> Option<String> {
+    let agent_id = agent?.to_string();
+    let asked = async {
+        let mut operator = ctx.operator().await.ok()?;
+        operator.get_agent(GetAgentRequest { agent_id }).await.ok()
+    };
+    let view = tokio::time::timeout(LOCATE_TIMEOUT, asked).await.ok()??;
+    Some(view.into_inner().url)
+}

@@ -1,0 +1,41 @@
+//! The engine's I/O, with the caller's permissions. It prints nothing.
+//!
+//! - [`identity`]: the caller and the stack's name. [`secrets`]: secret inputs.
+//! - [`lease`]: one change at a time.
+//! - [`session`], `resources`, [`jobs`]: the engine's view of the cluster.
+
+pub mod identity;
+pub mod jobs;
+pub mod lease;
+mod resources;
+pub mod secrets;
+pub mod session;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use crate::template::{S3, code};
+
+/// What applying a template needs of this machine.
+#[derive(Default)]
+pub struct Files {
+    pub directory: PathBuf,
+    pub code: BTreeMap<String, Vec<code::Part>>,
+    pub s3: Option<S3>,
+}
+
+impl std::fmt::Debug for Files {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Files").finish_non_exhaustive()
+    }
+}
+
+/// Shows the progress of a change to the user.
+pub trait StackReporter {
+    /// Shows the reason for the current wait, in place of the previous one.
+    fn show_wait(&mut self, text: &str);
+    /// Removes the reason for the wait.
+    fn end_wait(&mut self);
+    /// Reports a step of the change.
+    fn report_step(&mut self, text: &str);
+}
