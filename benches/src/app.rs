@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
+use allotment_client::apps::AppsRequest;
 use anyhow::{Context as _, bail, ensure};
 use serde_json::{Value, json};
 
@@ -54,12 +55,12 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
             let app =
                 json!({"id": id, "cmd": "sleep 1000", "cpus": 0.1, "mem": 16, "instances": 1});
             let start = clock();
-            let (status, body) = http(&address, "POST", "/v2/apps", Some(&app))?;
+            let (status, body) = send(&address, &AppsRequest::create(), Some(&app))?;
             if status != 201 {
                 bail!("POST /v2/apps returned {status}: {body}");
             }
             loop {
-                let (_, body) = http(&address, "GET", &format!("/v2/apps{id}"), None)?;
+                let (_, body) = send(&address, &AppsRequest::get(&id), None)?;
                 if body["app"]["tasksRunning"] == 1 {
                     break;
                 }
@@ -71,7 +72,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
             if i > 0 {
                 samples.push(start.elapsed());
             }
-            http(&address, "DELETE", &format!("/v2/apps{id}"), None)?;
+            send(&address, &AppsRequest::delete(&id), None)?;
             let gone = clock();
             while http(&address, "GET", "/v2/tasks", None)?.1["tasks"] != json!([]) {
                 if gone.elapsed() > PATIENCE {
@@ -117,11 +118,11 @@ pub(crate) fn start_sleepers(cluster: &Cluster, count: usize) -> anyhow::Result<
         "portDefinitions": [],
     });
     let start = clock();
-    let (status, body) = http(&address, "POST", "/v2/apps", Some(&app))?;
+    let (status, body) = send(&address, &AppsRequest::create(), Some(&app))?;
     ensure!(status == 201, "POST /v2/apps returned {status}: {body}");
     poll(&format!("{count} instances to run"), || {
         // Unlike the app's own route, the list leaves out the tasks.
-        let (_, body) = http(&address, "GET", "/v2/apps", None)?;
+        let (_, body) = send(&address, &AppsRequest::list(), None)?;
         Ok(body["apps"][0]["tasksRunning"] == count)
     })?;
     Ok(start.elapsed())
@@ -130,7 +131,7 @@ pub(crate) fn start_sleepers(cluster: &Cluster, count: usize) -> anyhow::Result<
 /// Deletes that app, and waits until the agent has none of its containers left.
 pub(crate) fn stop_sleepers(cluster: &Cluster) -> anyhow::Result<()> {
     let address = address(cluster)?;
-    http(&address, "DELETE", "/v2/apps/sleepers?force=true", None)?;
+    send(&address, &AppsRequest::delete("sleepers").force(true), None)?;
     poll("the instances to stop", || {
         let (_, tasks) = http(&address, "GET", "/v2/tasks", None)?;
         let (_, deployments) = http(&address, "GET", "/v2/deployments", None)?;
@@ -184,4 +185,13 @@ pub(crate) fn http(
         status,
         serde_json::from_str(body).unwrap_or_else(|_| Value::String(body.to_owned())),
     ))
+}
+
+/// Sends a request about apps with [`http`].
+pub(crate) fn send(
+    address: &str,
+    request: &AppsRequest,
+    body: Option<&Value>,
+) -> anyhow::Result<(u16, Value)> {
+    http(address, request.method().as_str(), request.target(), body)
 }

@@ -6,13 +6,14 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use allotment_client::apps::AppsRequest;
 use allotment_images::Process;
 use allotment_images::made::Builder;
 use anyhow::{Context as _, bail};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
 
-use crate::app::http;
+use crate::app::{http, send};
 use crate::cluster::{Cluster, output};
 use crate::report::{Number, clock, ms, note, percentile, table};
 
@@ -167,15 +168,15 @@ fn an_app(
         }
         Ok(start.elapsed())
     };
-    let (status, body) = http(address, "POST", "/v2/apps", Some(&app))?;
+    let (status, body) = send(address, &AppsRequest::create(), Some(&app))?;
     if status != 201 {
         bail!("POST /v2/apps returned {status}: {body}");
     }
     let up = until("all instances", &|| {
-        let (_, body) = http(address, "GET", "/v2/apps/many", None)?;
+        let (_, body) = send(address, &AppsRequest::get("many"), None)?;
         Ok(body["app"]["tasksRunning"] == args.instances)
     })?;
-    http(address, "DELETE", "/v2/apps/many", None)?;
+    send(address, &AppsRequest::delete("many"), None)?;
     let down = until("none", &|| {
         Ok(http(address, "GET", "/v2/tasks", None)?.1["tasks"] == json!([]))
     })?;

@@ -23,6 +23,7 @@ use std::io::Read as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use allotment_operator::apps::AppsRequest;
 use allotment_services::core::{json, options};
 use anyhow::Context as _;
 use hyper::Method;
@@ -32,7 +33,7 @@ use crate::context::Context;
 use crate::exit::Failure;
 use crate::http::Reply;
 use crate::output::{self, Format, Watch};
-use api::{Api, app_path, group_path, path};
+use api::{Api, checked_id, force_query, group_path, path};
 use logs::logs;
 use pods::{is_pod, pod_path};
 use versions::{rollback, versions};
@@ -265,18 +266,24 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
                 (api.put_pod(&app, pod, change.force).await?, "pod")
             } else {
                 let body = json!({ "instances": instances });
-                let target = app_path(&app, "", change.force)?;
-                (api.ask(Method::PATCH, &target, Some(body)).await?, "app")
+                let request = AppsRequest::patch(checked_id(&app)?).force_if(change.force);
+                (api.send(request, Some(body)).await?, "app")
             };
             let what = format!("{kind} {} scaled to {instances}", path(&app));
             done(ctx, &api, &what, &reply, change.wait).await?;
         }
         Command::Restart { app, change } => {
-            let (target, kind) = match api.pod(&app).await? {
-                Some(_) => (pod_path(&app, "::restart", change.force)?, "pod"),
-                None => (app_path(&app, "/restart", change.force)?, "app"),
+            let ((method, target), kind) = match api.pod(&app).await? {
+                Some(_) => (
+                    (Method::POST, pod_path(&app, "::restart", change.force)?),
+                    "pod",
+                ),
+                None => {
+                    let request = AppsRequest::restart(checked_id(&app)?).force_if(change.force);
+                    (request.into_parts(), "app")
+                }
             };
-            let reply = api.ask(Method::POST, &target, None).await?;
+            let reply = api.ask(method, &target, None).await?;
             let what = format!("{kind} {} restarted", path(&app));
             done(ctx, &api, &what, &reply, change.wait).await?;
         }
@@ -296,7 +303,9 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             } else if is_pod(&body) || api.pod(&app).await?.is_some() {
                 (Method::PUT, pod_path(&app, "", change.force)?, "pod")
             } else {
-                (Method::PATCH, app_path(&app, "", change.force)?, "app")
+                let request = AppsRequest::patch(checked_id(&app)?).force_if(change.force);
+                let (method, target) = request.into_parts();
+                (method, target, "app")
             };
             let reply = api.ask(method, &target, Some(body)).await?;
             let what = format!("{kind} {} updated", path(&app));
@@ -308,7 +317,8 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             } else if api.pod(&app).await?.is_some() {
                 (pod_path(&app, "", true)?, "pod")
             } else {
-                (app_path(&app, "", true)?, "app")
+                let request = AppsRequest::delete(checked_id(&app)?).force(true);
+                (request.target().to_owned(), "app")
             };
             let reply = api.ask(Method::DELETE, &target, None).await?;
             let what = format!("{kind} {} removed", path(&app));
@@ -396,29 +406,32 @@ async fn add(
 ) -> anyhow::Result<()> {
     if dry_run {
         let (method, target) = match &body {
-            Value::Array(_) => (Method::PUT, "/v2/apps?dryRun=true"),
-            group if is_group(group) => (Method::POST, "/v2/groups?dryRun=true&embed=changes"),
-            pod if is_pod(pod) => (Method::POST, "/v2/pods?dryRun=true"),
-            _ => (Method::POST, "/v2/apps?dryRun=true"),
+            Value::Array(_) => AppsRequest::put_all().dry_run().into_parts(),
+            group if is_group(group) => (
+                Method::POST,
+                "/v2/groups?dryRun=true&embed=changes".to_owned(),
+            ),
+            pod if is_pod(pod) => (Method::POST, "/v2/pods?dryRun=true".to_owned()),
+            _ => AppsRequest::create().dry_run().into_parts(),
         };
-        let reply = api.ask(method, target, Some(body)).await?;
+        let reply = api.ask(method, &target, Some(body)).await?;
         return diff::tell(ctx, &reply.json()?);
     }
-    let query = if change.force { "?force=true" } else { "" };
-    let target = format!("/v2/apps{query}");
     if body.is_array() {
-        let reply = api.ask(Method::PUT, &target, Some(body)).await?;
+        let request = AppsRequest::put_all().force_if(change.force);
+        let reply = api.send(request, Some(body)).await?;
         return done(ctx, api, "apps deployed", &reply, change.wait).await;
     }
     if is_group(&body) || is_pod(&body) {
         let kind = if is_pod(&body) { "pod" } else { "group" };
         let id = body.get("id").and_then(Value::as_str).unwrap_or_default();
         let what = format!("{kind} {} added", path(id));
-        let target = format!("/v2/{kind}s{query}");
+        let target = format!("/v2/{kind}s{}", force_query(change.force));
         let reply = api.ask(Method::POST, &target, Some(body)).await?;
         return done(ctx, api, &what, &reply, change.wait).await;
     }
-    let reply = api.ask(Method::POST, &target, Some(body)).await?;
+    let request = AppsRequest::create().force_if(change.force);
+    let reply = api.send(request, Some(body)).await?;
     let made: App = reply.json()?;
     let what = format!("app {} added", made.id);
     done(ctx, api, &what, &reply, change.wait).await

@@ -11,6 +11,7 @@
 //! Frameworks, agents and the command line look for the leader in the same way. Whom they trust,
 //! how long they wait and what they say when nobody is found is theirs: they implement [`Seeker`].
 
+pub mod apps;
 pub mod audit;
 pub mod channel;
 pub mod enroll;

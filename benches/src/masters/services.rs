@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use allotment_client::apps::{AppListField, AppsRequest};
 use allotment_framework_sdk::security::Credentials;
 use anyhow::{Context as _, bail, ensure};
 use serde_json::{Value, json};
@@ -66,7 +67,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
             .to_owned(),
     );
     until("services has a leader", || {
-        services.ask("GET", "/v2/apps", None).ok()
+        services.send(&AppsRequest::list(), None).ok()
     })?;
 
     let mut numbers = Vec::new();
@@ -75,7 +76,10 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         (2000, "5 s", "Marathon: 33 s"),
     ] {
         let (n, begun) = (n / shrink, clock());
-        services.ask("POST", "/v2/apps", Some(&app(&format!("/large-{n}"), n)))?;
+        services.send(
+            &AppsRequest::create(),
+            Some(&app(&format!("/large-{n}"), n)),
+        )?;
         services.settled(Duration::from_millis(10))?;
         numbers.push(number(
             &format!("an app of {n} instances, POST to all running"),
@@ -102,6 +106,10 @@ impl Services {
         let (status, answer) = http(&self.0, method, path, body)?;
         ensure!(status < 300, "{method} {path} returned {status}: {answer}");
         Ok(answer)
+    }
+
+    fn send(&self, request: &AppsRequest, body: Option<&Value>) -> anyhow::Result<Value> {
+        self.ask(request.method().as_str(), request.target(), body)
     }
 
     /// Waits until every deployment is over: all their instances run.
@@ -160,9 +168,8 @@ async fn listeners(services: &Services, n: usize) -> anyhow::Result<Vec<Number>>
     for round in 0..20 {
         tokio::time::sleep(Duration::from_millis(200)).await;
         let begun = clock();
-        services.ask(
-            "POST",
-            "/v2/apps",
+        services.send(
+            &AppsRequest::create(),
             Some(&app(&format!("/heard-{round}"), 1)),
         )?;
         let mut last = begun;
@@ -187,7 +194,7 @@ async fn many_apps(services: &Services, n: usize) -> anyhow::Result<Vec<Number>>
         tokio::spawn(async move { line_with(&mut witness, |line| line.contains(&name)).await });
     let apps = (0..n).map(|i| app(&format!("/team-{}/app-{i}", i % 50), 10));
     let begun = clock();
-    services.ask("PUT", "/v2/apps", Some(&apps.collect()))?;
+    services.send(&AppsRequest::put_all(), Some(&apps.collect()))?;
     services.settled(Duration::from_millis(500))?;
     let mut numbers = vec![number(
         &format!("{n} apps of 10 instances, PUT to all running"),
@@ -202,7 +209,7 @@ async fn many_apps(services: &Services, n: usize) -> anyhow::Result<Vec<Number>>
         body.clear();
         let begun = clock();
         services
-            .open("/v2/apps?embed=apps.tasks")
+            .open(AppsRequest::list().embed(AppListField::Tasks).target())
             .await?
             .read_to_end(&mut body)
             .await?;
@@ -212,7 +219,7 @@ async fn many_apps(services: &Services, n: usize) -> anyhow::Result<Vec<Number>>
     ensure!(n_tasks >= 10 * n, "only {n_tasks} tasks are listed");
     for i in 0..20 {
         let begun = clock();
-        services.ask("POST", "/v2/apps", Some(&app(&format!("/more-{i}"), 1)))?;
+        services.send(&AppsRequest::create(), Some(&app(&format!("/more-{i}"), 1)))?;
         adds.push(begun.elapsed());
         services.settled(Duration::from_millis(10))?;
         let begun = clock();

@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use allotment_client::apps::AppsRequest;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
@@ -83,7 +84,8 @@ fn play(clusters: [&Local; 3], wheel: &Path) -> anyhow::Result<Outcome> {
     std::fs::write(batch.folder.path().join("jobs.sub"), BATCH.1)?;
     let scale = |n: u32| {
         let app = json!({"id": "/web", "cmd": "sleep 600", "cpus": 1, "mem": 64, "instances": n});
-        services.ask("services", "PUT", "/v2/apps/web?force=true", Some(&app))
+        let (method, target) = AppsRequest::put("web").force(true).into_parts();
+        services.ask("services", method.as_str(), &target, Some(&app))
     };
     scale(PEAK.0)?;
     let start = clock();

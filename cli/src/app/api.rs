@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use allotment_operator::apps::AppsRequest;
 use allotment_types::shell;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
@@ -37,6 +38,14 @@ impl Api {
             None => reply.ok(),
         }
     }
+    pub(super) async fn send(
+        &self,
+        request: AppsRequest,
+        body: Option<Value>,
+    ) -> anyhow::Result<Reply> {
+        let (method, target) = request.into_parts();
+        self.ask(method, &target, body).await
+    }
 
     pub(super) async fn get<T: serde::de::DeserializeOwned>(
         &self,
@@ -50,7 +59,7 @@ impl Api {
         struct Apps {
             apps: Vec<App>,
         }
-        let mut all = self.get::<Apps>("/v2/apps").await?.apps;
+        let mut all = self.get::<Apps>(AppsRequest::list().target()).await?.apps;
         all.extend(self.pods(None).await?);
         all.sort_by(|a, b| a.id.cmp(&b.id));
         Ok(all)
@@ -64,13 +73,14 @@ impl Api {
         if let Some(pod) = self.pods(Some(app)).await?.pop() {
             return Ok(pod);
         }
-        Ok(self.get::<One>(&app_path(app, "", false)?).await?.app)
+        let request = AppsRequest::get(checked_id(app)?);
+        Ok(self.get::<One>(request.target()).await?.app)
     }
 
     /// `/v2/apps/ID/why`; null if the server has none.
     pub(super) async fn explanation(&self, app: &str) -> anyhow::Result<Value> {
         Ok(self
-            .find(&app_path(app, "/why", false)?)
+            .find(AppsRequest::why(checked_id(app)?).target())
             .await?
             .unwrap_or_default())
     }
@@ -183,8 +193,8 @@ pub(super) fn path(app: &str) -> String {
     format!("/{}", app.trim_matches('/'))
 }
 
-/// The target of a request about an app.
-pub(super) fn app_path(app: &str, suffix: &str, force: bool) -> anyhow::Result<String> {
+/// The id without its outer slashes, if it is safe in a URL.
+pub(super) fn checked_id(app: &str) -> anyhow::Result<&str> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/-._".contains(c);
     let trimmed = app.trim_matches('/');
     if trimmed.is_empty() || !trimmed.chars().all(plain) {
@@ -193,13 +203,21 @@ pub(super) fn app_path(app: &str, suffix: &str, force: bool) -> anyhow::Result<S
         ))
         .into());
     }
-    let query = if force { "?force=true" } else { "" };
-    Ok(format!("/v2/apps/{trimmed}{suffix}{query}"))
+    Ok(trimmed)
+}
+
+/// The query that overrides a deployment in progress, if `force` is set.
+pub(super) const fn force_query(force: bool) -> &'static str {
+    if force { "?force=true" } else { "" }
 }
 
 /// The target of a request about a group.
 pub(super) fn group_path(group: &str, force: bool) -> anyhow::Result<String> {
-    Ok(app_path(group, "", force)?.replacen("/v2/apps", "/v2/groups", 1))
+    Ok(format!(
+        "/v2/groups/{}{}",
+        checked_id(group)?,
+        force_query(force)
+    ))
 }
 
 #[cfg(test)]
@@ -243,12 +261,14 @@ mod tests {
     fn an_app_may_be_named_with_or_without_slashes() {
         for id in ["web", "/web", "/web/"] {
             assert_eq!(
-                app_path(id, "/restart", true).unwrap(),
+                AppsRequest::restart(checked_id(id).unwrap())
+                    .force(true)
+                    .target(),
                 "/v2/apps/web/restart?force=true"
             );
         }
         for id in ["", "/", "a b", "a?b", "a#b", "a%2fb", "ä"] {
-            assert!(app_path(id, "", false).is_err(), "{id:?}");
+            assert!(checked_id(id).is_err(), "{id:?}");
         }
     }
 }

@@ -1,9 +1,10 @@
 //! What a change would do, for people: `allot app diff` and `--dry-run`.
 
+use allotment_operator::apps::AppsRequest;
 use hyper::Method;
 use serde_json::Value;
 
-use super::api::{Api, app_path};
+use super::api::{Api, checked_id};
 use super::is_group;
 use super::pods::{is_pod, pod_path};
 use crate::context::Context;
@@ -13,15 +14,19 @@ use crate::output::{self, Format};
 /// Asks what a file would change, and tells.
 pub(super) async fn diff(ctx: &Context, api: &Api, body: Value) -> anyhow::Result<()> {
     let target = if body.is_array() {
-        "/v2/apps?dryRun=true".to_owned()
+        AppsRequest::put_all().dry_run().target().to_owned()
     } else if is_group(&body) {
         "/v2/groups?dryRun=true&embed=changes".to_owned()
     } else {
         let id = body.get("id").and_then(Value::as_str);
         let id =
             id.ok_or_else(|| Failure::Usage("the definition in the file has no id".to_owned()))?;
-        let path = if is_pod(&body) { pod_path } else { app_path };
-        format!("{}?dryRun=true", path(id, "", false)?)
+        if is_pod(&body) {
+            format!("{}?dryRun=true", pod_path(id, "", false)?)
+        } else {
+            let request = AppsRequest::put(checked_id(id)?).dry_run();
+            request.target().to_owned()
+        }
     };
     let reply = api.ask(Method::PUT, &target, Some(body)).await?;
     tell(ctx, &reply.json()?)

@@ -1,5 +1,6 @@
 //! `allot app import`: creates or updates the group of a Compose file, and stores its secrets.
 
+use allotment_operator::apps::AppsRequest;
 use allotment_operator::secret;
 use allotment_services::compose::{self, Imported};
 use allotment_services::core::id::resolve;
@@ -62,19 +63,18 @@ pub(super) async fn apply(
     compose::check_len(&group).map_err(|why| rejected(file, &why))?;
     let id = group["id"].as_str().unwrap_or_default().to_owned();
     let (method, target, body, what) = match api.find(&group_path(&id, false)?).await? {
-        None => (Method::POST, "/v2/groups?", group, "added"),
+        None => {
+            let target = format!("/v2/groups?force={}", change.force);
+            (Method::POST, target, group, "added")
+        }
         // A PUT of the group would delete the apps that the file lacks, with their data.
         Some(present) => {
             let apps = updates(&id, &group, &present);
-            (
-                Method::PUT,
-                "/v2/apps?partialUpdate=false&",
-                apps,
-                "updated",
-            )
+            let request = AppsRequest::put_all().replace().force(change.force);
+            let (method, target) = request.into_parts();
+            (method, target, apps, "updated")
         }
     };
-    let target = format!("{target}force={}", change.force);
     if !secrets.is_empty() {
         // An invalid file must not overwrite the secrets of running apps.
         let dry_run = format!("{target}&dryRun=true");

@@ -3,7 +3,7 @@
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::api::{Api, app_path};
+use super::api::{Api, checked_id, force_query};
 use super::view::App;
 use crate::exit::Failure;
 use crate::http::Reply;
@@ -17,7 +17,11 @@ pub(super) fn is_pod(body: &Value) -> bool {
 
 /// Where a pod is asked about.
 pub(super) fn pod_path(pod: &str, suffix: &str, force: bool) -> anyhow::Result<String> {
-    Ok(app_path(pod, suffix, force)?.replacen("/v2/apps", "/v2/pods", 1))
+    Ok(format!(
+        "/v2/pods/{}{suffix}{}",
+        checked_id(pod)?,
+        force_query(force)
+    ))
 }
 
 impl Api {

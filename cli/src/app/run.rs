@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use allotment_operator::apps::AppsRequest;
 use allotment_services::core::id::InstanceId;
 use allotment_services::core::options::{self, Published};
 use allotment_types::Fixed;
-use hyper::Method;
 use serde_json::{Map, Value, json};
 
-use super::api::{Api, app_path, path};
+use super::api::{Api, checked_id, path};
 use super::{network, note_warnings, report};
 use crate::amount;
 use crate::components::duration;
@@ -183,16 +183,16 @@ impl Args {
 }
 
 pub(super) async fn run(ctx: &Context, api: &Api, args: &Args) -> anyhow::Result<()> {
-    let (id, target) = (path(&args.name), app_path(&args.name, "", false)?);
+    let (id, lookup) = (path(&args.name), AppsRequest::get(checked_id(&args.name)?));
     let reply = api
-        .ask(Method::POST, "/v2/apps", Some(args.definition()?))
+        .send(AppsRequest::create(), Some(args.definition()?))
         .await?;
     let answer: Value = reply.json()?;
     note_warnings(&answer);
     let deployment = reply.deployment.clone().unwrap_or_default();
     if !args.detach {
         let mut failed = BTreeSet::new();
-        let check = async || check_failures(&id, &api.get(&target).await?, &mut failed);
+        let check = async || check_failures(&id, &api.get(lookup.target()).await?, &mut failed);
         api.wait_with(&deployment, check).await?;
     }
     report(

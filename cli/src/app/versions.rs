@@ -1,10 +1,10 @@
 //! The versions of an app, and the way back to one.
 
-use hyper::Method;
+use allotment_operator::apps::AppsRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::api::{Api, app_path, path};
+use super::api::{Api, checked_id, path};
 use super::pods::pod_path;
 use super::{Change, done};
 use crate::context::Context;
@@ -35,8 +35,8 @@ async fn list_versions(api: &Api, app: &str) -> anyhow::Result<Vec<String>> {
     if api.pod(app).await?.is_some() {
         return api.get(&pod_path(app, "::versions", false)?).await;
     }
-    let target = app_path(app, "/versions", false)?;
-    Ok(api.get::<Versions>(&target).await?.versions)
+    let request = AppsRequest::versions(checked_id(app)?);
+    Ok(api.get::<Versions>(request.target()).await?.versions)
 }
 
 pub(super) async fn versions(ctx: &Context, api: &Api, app: &str) -> anyhow::Result<()> {
@@ -80,9 +80,9 @@ pub(super) async fn rollback(
         let what = format!("pod {} rolled back to {version}", path(app));
         return done(ctx, api, &what, &reply, change.wait).await;
     }
-    let target = app_path(app, "", change.force)?;
+    let request = AppsRequest::put(checked_id(app)?).force_if(change.force);
     let body = json!({ "version": version });
-    let reply = api.ask(Method::PUT, &target, Some(body)).await?;
+    let reply = api.send(request, Some(body)).await?;
     let what = format!("app {} rolled back to {version}", path(app));
     done(ctx, api, &what, &reply, change.wait).await
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::time::Duration;
 
+use allotment_operator::apps::{self, AppsRequest};
 use allotment_proto::allot::batch_client::BatchClient;
 use allotment_proto::allot::{
     GetMasterStatusRequest, JobSelection, ListAgentsRequest, ListClustersRequest,
@@ -14,12 +15,11 @@ use allotment_proto::allot::{
 };
 use clap::Parser as _;
 use clap_complete::CompletionCandidate;
-use hyper::Method;
 
 use crate::cli::Cli;
 use crate::context::Context;
+use crate::output;
 use crate::rpc::{self, Peer};
-use crate::{http, output};
 
 /// All there is to wait, connections included.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -204,9 +204,8 @@ async fn roles(ctx: &Context) -> anyhow::Result<Vec<Name>> {
 
 /// Apps, without the slash where the person leaves it out.
 async fn apps(ctx: &Context, begun: &str) -> anyhow::Result<Vec<Name>> {
-    let url = format!("{}/v2/apps", ctx.services_url().await?);
-    let reply = http::request(Peer::Services, Method::GET, &url, None).await?;
-    let listed: serde_json::Value = reply.ok()?.json()?;
+    let reply = apps::send(&ctx.services_url().await?, &AppsRequest::list(), None).await?;
+    let listed: serde_json::Value = reply.json()?;
     let apps = listed.get("apps").and_then(|apps| apps.as_array());
     let ids = apps
         .into_iter()

@@ -2,6 +2,7 @@
 //!
 //! [`serves`] does it for any app; [`super::image`] has another one.
 
+use allotment_operator::apps::{self, AppsRequest};
 use hyper::Method;
 use serde::Deserialize;
 
@@ -41,15 +42,15 @@ pub(super) async fn serves(story: &mut Story, name: &str, n: usize) -> anyhow::R
     let file = format!("{name}.json");
     story.command(&["app", "add", &file]).await?;
     let services = story.ctx.services_url().await?;
-    let url = format!("{services}/v2/apps/{name}/tasks");
+    let request = AppsRequest::tasks(name);
     // The list is read again each time, because a slow machine may replace an instance that misses
     // its health checks.
     let pages = story
         .until("every instance to run and respond", async {
             loop {
-                let reply = http::request(Peer::Services, Method::GET, &url, None).await?;
+                let reply = apps::send(&services, &request, None).await?;
                 let mut pages = Vec::new();
-                for task in reply.ok()?.json::<Tasks>()?.tasks {
+                for task in reply.json::<Tasks>()?.tasks {
                     pages.extend(fetch_page(&task).await);
                 }
                 if pages.len() == n {

@@ -4,13 +4,13 @@ use allotment_proto::allot::batch_client::BatchClient;
 use allotment_proto::allot::{
     JobId, JobSelection, JobView, ListJobsRequest, ShowJobRequest, WhyJobResponse,
 };
-use hyper::Method;
 use serde::{Deserialize, Serialize};
 use tonic::transport::Channel;
 
+use crate::ClusterClient;
+use crate::apps::{self, AppsRequest};
 use crate::failure::Failure;
 use crate::rpc::{self, Peer};
-use crate::{ClusterClient, http};
 
 /// What the services framework says of an app.
 #[derive(Debug, Serialize, Deserialize)]
@@ -21,11 +21,8 @@ pub struct WhyApp {
 }
 
 pub async fn why_app(ctx: &ClusterClient, id: &str) -> anyhow::Result<WhyApp> {
-    let url = format!("{}/v2/apps{id}/why", ctx.services_url().await?);
-    http::request(Peer::Services, Method::GET, &url, None)
-        .await?
-        .ok()?
-        .json()
+    let url = ctx.services_url().await?;
+    apps::send(&url, &AppsRequest::why(id), None).await?.json()
 }
 
 /// Asks about one job; of a whole cluster, about the first that is not running.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use allotment_client::apps::AppsRequest;
 use axum::Json;
 use axum::extract::Query;
 use axum::response::{IntoResponse as _, Response};
@@ -74,8 +75,9 @@ fn pod_row(pod: &Value) -> Value {
 
 async fn rows(visit: &Visit) -> Result<Vec<Value>, Problem> {
     let services = visit.framework("services").await?;
+    let list = AppsRequest::list();
     let (apps, pods, why) = tokio::join!(
-        services.get("/v2/apps"),
+        services.get(list.target()),
         services.get("/v2/pods/::status"),
         services.get("/v2/why"),
     );

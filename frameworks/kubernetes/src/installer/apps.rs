@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ::http::{Method, StatusCode};
 use allotment_operator::ClusterClient;
+use allotment_operator::apps::{self, AppListField, AppsRequest};
 use allotment_operator::http::{self, Reply};
 use allotment_operator::rpc::Peer;
 use serde_json::{Value, json};
@@ -73,10 +74,12 @@ impl Apps {
 
     /// The apps that exist.
     async fn list(&self) -> anyhow::Result<Vec<Value>> {
-        let target = format!(
-            "/v2/apps?id=/{NAME}/&embed=apps.lastTaskFailure&embed=apps.deployments&embed=apps.counts"
-        );
-        let all: Value = self.ask(Method::GET, &target, None).await?.ok()?.json()?;
+        let request = AppsRequest::list()
+            .id_contains(&format!("/{NAME}/"))
+            .embed(AppListField::LastTaskFailure)
+            .embed(AppListField::Deployments)
+            .embed(AppListField::Counts);
+        let all: Value = apps::send(&self.url, &request, None).await?.json()?;
         let own = |app: &&Value| {
             app["id"]
                 .as_str()
@@ -97,13 +100,7 @@ impl Apps {
             let id = app["id"].as_str().unwrap_or_default();
             if names.iter().any(|name| id.rsplit('/').next() == Some(name)) {
                 let body = json!({ "instances": instances });
-                self.ask(
-                    Method::PUT,
-                    &format!("/v2/apps{id}?force=true"),
-                    Some(&body),
-                )
-                .await?
-                .ok()?;
+                apps::send(&self.url, &AppsRequest::put(id).force(true), Some(&body)).await?;
             }
         }
         wait(&self.ctx, TIMEOUT, async || self.unsettled().await).await

@@ -6,6 +6,7 @@ use allotment_framework_sdk::runtime::Report;
 use allotment_functions::archive;
 use allotment_functions::definition::FunctionView;
 use allotment_functions::s3::Bucket;
+use allotment_operator::apps::{self, AppListField, AppsRequest};
 use allotment_operator::http::{self, Reply};
 use allotment_operator::rpc::Peer;
 use allotment_operator::{access, discover};
@@ -74,6 +75,13 @@ impl Session<'_> {
         http::request(peer, method, &(self.url(kind).await? + target), body)
             .await?
             .ok()
+    }
+    async fn send_apps_request(
+        &mut self,
+        request: &AppsRequest,
+        body: Option<&Value>,
+    ) -> anyhow::Result<Reply> {
+        apps::send(&self.url(Kind::App).await?, request, body).await
     }
 
     async fn get<T: serde::de::DeserializeOwned>(
@@ -193,10 +201,12 @@ impl Session<'_> {
         } else {
             "/"
         };
-        let target = format!(
-            "/v2/apps?id={filter}&embed=apps.counts&embed=apps.deployments&embed=apps.lastTaskFailure"
-        );
-        let all: Value = self.get(Kind::App, &target).await?;
+        let request = AppsRequest::list()
+            .id_contains(filter)
+            .embed(AppListField::Counts)
+            .embed(AppListField::Deployments)
+            .embed(AppListField::LastTaskFailure);
+        let all: Value = self.send_apps_request(&request, None).await?.json()?;
         let is_wanted = |id: &&str| wanted.contains_key(id);
         let apps = all["apps"].as_array().into_iter().flatten();
         let mut found: BTreeMap<_, _> = apps
@@ -285,19 +295,17 @@ impl Session<'_> {
                 )
             }
             // With force, because the deployment to replace is often one that is stuck.
-            Kind::App => match how {
-                Write::Create => (Method::POST, "/v2/apps?force=true".to_owned(), spec),
-                Write::Update => (
-                    Method::PUT,
-                    format!("/v2/apps{name}?force=true&partialUpdate=false"),
-                    spec,
-                ),
-                Write::Suspend => (
-                    Method::PATCH,
-                    format!("/v2/apps{name}?force=true"),
-                    &json!({"instances": 0}),
-                ),
-            },
+            Kind::App => {
+                let (request, spec) = match how {
+                    Write::Create => (AppsRequest::create().force(true), spec),
+                    Write::Update => (AppsRequest::put(name).force(true).replace(), spec),
+                    Write::Suspend => (
+                        AppsRequest::patch(name).force(true),
+                        &json!({"instances": 0}),
+                    ),
+                };
+                return self.send_apps_request(&request, Some(spec)).await.map(drop);
+            }
         };
         self.ask(kind, method, &target, body(spec)).await.map(drop)
     }
@@ -438,7 +446,10 @@ impl Session<'_> {
             Kind::Job => return self.remove_jobs(record).await,
             Kind::Bucket => return Ok(()),
             Kind::Pool => format!("/v1/pools/{name}?mode=graceful"),
-            Kind::App => format!("/v2/apps{name}?force=true"),
+            Kind::App => {
+                let request = AppsRequest::delete(name).force(true);
+                return self.send_apps_request(&request, None).await.map(drop);
+            }
             Kind::Function => format!("/v1/functions/{name}"),
         };
         self.ask(kind, Method::DELETE, &target, None)

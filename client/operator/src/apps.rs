@@ -1,0 +1,16 @@
+//! Sends [`AppsRequest`]s to the services framework.
+
+pub use allotment_client::apps::{AppListField, AppsRequest};
+use serde_json::Value;
+
+use crate::http::{self, Reply};
+use crate::rpc::Peer;
+
+/// Sends a request to the framework at `url`. Fails as [`Reply::ok`] does.
+pub async fn send(url: &str, request: &AppsRequest, body: Option<&Value>) -> anyhow::Result<Reply> {
+    let url = format!("{url}{}", request.target());
+    let body = body.map(|body| body.to_string().into());
+    http::request(Peer::Services, request.method().clone(), &url, body)
+        .await?
+        .ok()
+}
