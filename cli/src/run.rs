@@ -16,6 +16,7 @@ use std::time::Duration;
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::scheduling::{RunTime, Workload as _};
 use allotment_framework_sdk::{Config, Event, Sandboxes, Scheduler, Update, runtime};
+use allotment_operator::message::split_detail;
 use allotment_proto::allot::AttachStart;
 use allotment_run::defaults;
 use allotment_run::once::{Once, Stage};
@@ -435,7 +436,7 @@ fn exit_code(update: &Update, signalled: Option<u8>) -> anyhow::Result<u8> {
     match (code, signal) {
         (Some(code), _) => {
             // The code speaks for itself, unless the agent adds something: a full disk.
-            if message.contains("; ") {
+            if split_detail(message).is_some() {
                 output::complain(message);
             }
             Ok(u8::try_from(code).unwrap_or(1))

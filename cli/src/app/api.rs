@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use allotment_operator::apps::AppsRequest;
+use allotment_operator::message::existing_group;
 use allotment_types::shell;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
@@ -150,7 +151,7 @@ fn refusal(reply: &Reply) -> Option<String> {
     let body: Value = serde_json::from_slice(&reply.body).ok()?;
     if reply.status == StatusCode::CONFLICT {
         let message = body.get("message").and_then(Value::as_str);
-        if let Some((exists, _)) = message.and_then(|said| said.split_once(" Use PUT ")) {
+        if let Some(exists) = message.and_then(existing_group) {
             let to_do =
                 "change it with `allot app update GROUP FILE`, where FILE lists every app to keep";
             return Some(format!("{exists} {to_do}"));

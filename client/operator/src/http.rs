@@ -14,6 +14,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use serde::de::DeserializeOwned;
 
 use crate::failure::Failure;
+use crate::message;
 use crate::rpc::{ANSWER_TIMEOUT, Peer};
 
 /// The largest answer that is read into memory: a listing of 100,000 jobs fits.
@@ -67,8 +68,7 @@ impl Reply {
         }
         let said = self.sentence();
         Err(match self.status {
-            // Marathon's words for it, which say no more.
-            StatusCode::NOT_FOUND if said.starts_with("App ") && !said.contains('`') => {
+            StatusCode::NOT_FOUND if message::is_bare_unknown_app(&said) => {
                 Failure::NotFound(format!("{said}; see `allot app list`")).into()
             }
             StatusCode::NOT_FOUND => Failure::NotFound(said).into(),

@@ -2,7 +2,7 @@
 //!
 //! - [`ClusterClient`]: the cluster's addresses. [`discover`]: the address of a framework.
 //! - [`rpc`], [`http`]: requests and their errors. [`leader`]: retries across a change of leader.
-//! - [`failure`]: the errors that have their own exit code.
+//! - [`failure`]: the errors that have their own exit code. [`message`]: peers' message texts.
 //! - [`access`], [`apps`], [`framework`], [`master`], [`network`], [`node`], [`role`], [`secret`], [`task`]:
 //!   the calls that several commands share. [`view`]: helpers for their results.
 //! - [`why`]: explanations of apps and jobs. [`doctor`]: checks of the host and the cluster.
@@ -22,6 +22,7 @@ pub mod host;
 pub mod http;
 pub mod leader;
 pub mod master;
+pub mod message;
 pub mod network;
 pub mod node;
 pub mod role;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::Scheduler;
-use allotment_operator::ClusterClient;
+use allotment_operator::{ClusterClient, message};
 use allotment_proto::allot::{GetAgentRequest, ListAgentsRequest, WaitReason, WhyRequest};
 use allotment_types::AgentId;
 
@@ -22,7 +22,7 @@ pub async fn reasons(
     // The agents say more about these kinds, but nothing about pools.
     let says_more = |reason: &&WaitReason| {
         !["too-large", "no-agent", "occupied"].contains(&reason.kind.as_str())
-            || reason.advice.contains("pool")
+            || message::mentions_pool(reason)
     };
     if let Some(reason) = scheduler.plan().reason(DEMAND).filter(says_more) {
         return Ok(format!(

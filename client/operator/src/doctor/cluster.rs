@@ -223,7 +223,7 @@ fn network(view: &Result<NetworkView, String>) -> Vec<Finding> {
             "subnet" => Status::Error,
             _ => Status::Warning,
         };
-        let parts = problem.message.split_once("; ");
+        let parts = crate::message::split_detail(&problem.message);
         let (cause, fix) = parts.unwrap_or((&problem.message, "see `allot network`"));
         Check("network", &problem.subject).found(status, cause, fix)
     });

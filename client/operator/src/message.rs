@@ -1,0 +1,27 @@
+//! Classifies the messages of released peers that send no code for the distinction.
+//!
+//! Callers decide on the results of these functions, and never on the text itself.
+
+use allotment_proto::allot::WaitReason;
+
+/// Whether a 404 is about an app and names no command to run.
+pub(crate) fn is_bare_unknown_app(message: &str) -> bool {
+    // Marathon's words for it, which say no more.
+    message.starts_with("App ") && !message.contains('`')
+}
+
+/// For a 409 about a group that already exists, the message without its advice for HTTP clients.
+pub fn existing_group(message: &str) -> Option<&str> {
+    message.split_once(" Use PUT ").map(|(exists, _)| exists)
+}
+
+/// Whether the master's advice for a waiting task refers to a pool.
+pub fn mentions_pool(reason: &WaitReason) -> bool {
+    reason.advice.contains("pool")
+}
+
+/// Splits a message of the form `SUMMARY; DETAIL`, such as an exit status with its cause, or a
+/// network problem with its fix.
+pub fn split_detail(message: &str) -> Option<(&str, &str)> {
+    message.split_once("; ")
+}
