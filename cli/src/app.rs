@@ -21,10 +21,9 @@ mod view;
 
 use std::io::Read as _;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use allotment_operator::apps::AppsRequest;
-use allotment_services::core::{json, options};
+use allotment_services::core::json;
 use anyhow::Context as _;
 use hyper::Method;
 use serde_json::{Value, json};
@@ -33,6 +32,7 @@ use crate::context::Context;
 use crate::exit::Failure;
 use crate::http::Reply;
 use crate::output::{self, Format, Watch};
+use crate::values::shutdown_delay;
 use api::{Api, checked_id, force_query, group_path, path};
 use logs::logs;
 use pods::{is_pod, pod_path};
@@ -368,12 +368,6 @@ fn changes(
         *slot = image.into();
     }
     Ok(body)
-}
-
-/// Reads a shutdown delay, which may be `0` without a unit.
-pub(crate) fn shutdown_delay(text: &str) -> Result<Duration, String> {
-    let delay = options::duration(text).filter(|delay| *delay <= options::SHUTDOWN_DELAY_MAX);
-    delay.ok_or_else(|| "use a duration from 0s to 1h, such as 5s".to_owned())
 }
 
 /// A definition from a file or from stdin, read as the framework reads a body.

@@ -17,8 +17,8 @@ use tonic::transport::Channel;
 
 use crate::context::{Connection, Context};
 use crate::exit::Failure;
-use crate::job::Terminal;
 use crate::output;
+use crate::queue::Terminal;
 use crate::rpc::{self, Peer};
 
 /// The command that this process was started as.

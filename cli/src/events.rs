@@ -6,6 +6,7 @@ use allotment_proto::allot::{ClusterEvent, EventsRequest};
 
 use crate::context::Context;
 use crate::output::{self, Cell, Format, Row, Tone};
+use crate::view::tone;
 
 /// Arguments of `allot events`.
 #[derive(Debug, clap::Args)]
@@ -52,19 +53,6 @@ fn tell(format: Format, event: &ClusterEvent) -> anyhow::Result<()> {
         }
         Format::Json => output::line(&serde_json::to_string(event)?),
         Format::Yaml => output::text(&format!("---\n{}", serde_yaml_ng::to_string(event)?)),
-    }
-}
-
-/// The colour of an event, from the last word of its kind.
-pub(crate) fn tone(kind: &str) -> Tone {
-    match kind.rsplit('-').next().unwrap_or(kind) {
-        "registered" | "reregistered" | "connected" | "subscribed" | "running" | "accepted" => {
-            Tone::Good
-        }
-        "failed" | "lost" | "error" | "unreachable" | "disconnected" | "dropped" | "gone"
-        | "silent" | "suspected" | "full" | "refused" => Tone::Bad,
-        "staging" | "starting" | "killing" | "sent" | "rescinded" | "expired" => Tone::Busy,
-        _ => Tone::Plain,
     }
 }
 

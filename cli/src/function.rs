@@ -3,20 +3,19 @@
 //! - `api`: the framework's routes. `settings`: the flags that `allot map` shares.
 //! - `deploy`, `invoke`: those commands. `view`: listings, logs and failed events.
 
-pub(crate) mod api;
 mod deploy;
 mod invoke;
-pub(crate) mod settings;
 mod view;
 
 use std::process::ExitCode;
 
-use allotment_functions::definition::{FunctionDefinitionError, FunctionView, check_name};
+use allotment_functions::definition::FunctionView;
 use hyper::Method;
 
-use self::api::Api;
 use crate::context::Context;
+use crate::function_client::api::Api;
 use crate::output::{self, Watch};
+use crate::values::name;
 
 /// Arguments of `allot function`.
 #[derive(Debug, clap::Args)]
@@ -83,11 +82,6 @@ struct Named {
     /// Name of the function
     #[arg(value_parser = name)]
     function: String,
-}
-
-/// Parses a function's name.
-pub(crate) fn name(text: &str) -> Result<String, FunctionDefinitionError> {
-    check_name(text).map(|()| text.to_owned())
 }
 
 /// Runs the command.

@@ -9,7 +9,6 @@
 mod account;
 mod dag;
 mod follow;
-mod host;
 mod list;
 mod submit;
 
@@ -21,8 +20,7 @@ use allotment_proto::allot::{EditJobsRequest, JobActionRequest, JobId, JobSelect
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Watch};
-
-pub(crate) use host::{Terminal, connect};
+use crate::queue::{Terminal, connect};
 
 /// Arguments of `allot job`.
 #[derive(Debug, clap::Args)]

@@ -7,6 +7,8 @@
 //! - [`condor`]: the commands of HTCondor, which are this program under their names.
 //! - [`completions`]: what a shell asks while a line is typed.
 //! - [`amount`], [`files`]: what people typed and saved.
+//! - [`values`], [`view`], [`explanations`], [`function_client`], [`inventory`], [`queue`],
+//!   [`task_io`]: code that several commands share. A command never imports another.
 //! - One module per command; the work itself is in the role crates.
 
 mod access;
@@ -22,11 +24,14 @@ mod demo;
 mod doctor;
 mod events;
 mod exit;
+mod explanations;
 mod files;
 mod framework;
 mod function;
+mod function_client;
 mod help;
 mod image;
+mod inventory;
 mod job;
 mod kubernetes;
 mod local;
@@ -38,6 +43,7 @@ mod network;
 mod node;
 mod output;
 mod pool;
+mod queue;
 mod reference;
 mod role;
 mod run;
@@ -49,8 +55,10 @@ mod spark;
 mod stack;
 mod store;
 mod task;
+mod task_io;
 mod top;
 mod usage;
+mod values;
 mod view;
 mod volume;
 mod why;

@@ -25,8 +25,8 @@ use self::results::Printer;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::exit::usage;
-use crate::function::api::Api;
-use crate::function::settings::Settings;
+use crate::function_client::api::Api;
+use crate::function_client::settings::Settings;
 use crate::output::{self, Format};
 use crate::signals;
 
@@ -43,7 +43,7 @@ pub(crate) struct Args {
     #[arg(long, short, value_name = "PATTERN", num_args = 1..)]
     input: Vec<PathBuf>,
     /// Call this deployed function, with its own settings
-    #[arg(long, value_name = "NAME", value_parser = crate::function::name, group = "work", conflicts_with = "Settings")]
+    #[arg(long, value_name = "NAME", value_parser = crate::values::name, group = "work", conflicts_with = "Settings")]
     function: Option<String>,
     /// Call the handler in this file, directory or zip archive, without deploying it first
     #[arg(long, value_name = "PATH", group = "work")]

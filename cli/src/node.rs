@@ -130,7 +130,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         Command::Drain(args) => show(ctx, &drain::run(ctx, args).await?)?,
         Command::Remove { node } => {
             let agent = find(ctx, &node).await?;
-            crate::volume::warn_of_data(ctx, &agent).await;
+            crate::inventory::warn_of_data(ctx, &agent).await;
             let request = RemoveAgentRequest {
                 agent: agent.id.clone(),
             };

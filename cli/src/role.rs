@@ -5,12 +5,12 @@ mod demand;
 use std::process::ExitCode;
 
 use allotment_operator::role::roles;
-use allotment_proto::allot::{RoleView, ScalarView, SetQuotaRequest, SetWeightRequest};
+use allotment_proto::allot::{RoleView, SetQuotaRequest, SetWeightRequest};
 
-use crate::amount;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Cell, Row, Watch};
+use crate::values::{Amounts, amounts};
 use crate::view;
 
 /// Arguments of `allot role`.
@@ -101,32 +101,6 @@ enum Quota {
         /// Role name, such as eng/web
         role: String,
     },
-}
-
-/// `cpus=8,mem=16384`.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Amounts(pub(crate) Vec<ScalarView>);
-
-pub(crate) fn amounts(text: &str) -> Result<Amounts, String> {
-    let wrong = || {
-        "use name=amount pairs, separated by commas, such as cpus=8,mem=16g (MiB without a \
-             unit)"
-    };
-    let one = |part: &str| {
-        let (name, amount) = part.split_once('=')?;
-        let name = name.trim();
-        let value = match name {
-            "mem" | "disk" => amount::size(amount).ok()?,
-            _ => amount.trim().parse().ok()?,
-        };
-        (!name.is_empty() && value.is_finite() && value >= 0.0).then(|| ScalarView {
-            name: name.to_owned(),
-            value,
-            lot: None,
-        })
-    };
-    let parts: Option<Vec<_>> = text.split(',').map(one).collect();
-    parts.map(Amounts).ok_or_else(|| wrong().to_owned())
 }
 
 /// Runs the command.

@@ -30,7 +30,6 @@ use crate::context::Context;
 use crate::exit::{self, Failure};
 use crate::output::{self, Progress, status_line as note};
 use streams::Streams;
-pub(crate) use task::variables;
 use terminal::Typing;
 
 /// What a shell reports after Ctrl-C and SIGTERM.

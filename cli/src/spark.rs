@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Cell, Format, Row, Tone, Watch};
 use crate::rpc::Peer;
-use crate::{discover, exit, http, task};
+use crate::{discover, exit, http, task_io};
 
 /// What follows `allot spark`.
 #[derive(Debug, clap::Subcommand)]
@@ -99,7 +99,7 @@ pub(crate) async fn run(ctx: &Context, command: Command) -> anyhow::Result<ExitC
             } else {
                 "stderr"
             };
-            task::logs(
+            task_io::logs(
                 &allotment_operator::task::find(ctx, id).await?,
                 file,
                 follow,

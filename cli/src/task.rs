@@ -1,26 +1,14 @@
 //! `allot task`: the tasks of all frameworks, their output, and their end.
-//!
-//! - [`exec`]: a command beside a task. [`attach`]: what it says from now on, and its terminal.
-//! - `terminal`: the one we run in. `writer`: our own output.
-
-mod attach;
-mod exec;
-mod terminal;
-mod writer;
 
 use std::process::ExitCode;
 
 use allotment_operator::task::{find, list};
-use allotment_proto::allot::sandbox_client::SandboxClient;
-use allotment_proto::allot::{KillTaskRequest, SandboxReadRequest, TaskView};
-
-pub(crate) use attach::{Left, at_terminal};
-pub(crate) use terminal::window;
+use allotment_proto::allot::{KillTaskRequest, TaskView};
 
 use crate::context::Context;
 use crate::exit;
 use crate::output::{self, Cell, Row, Watch};
-use crate::rpc::{self, Peer};
+use crate::task_io::{attach, exec, logs};
 use crate::view;
 
 /// Arguments of `allot task`.
@@ -158,36 +146,6 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
 /// Whether a task belongs to what was asked for, by id, the beginning of it, or name.
 fn is_of(asked: Option<&str>, id: &str, name: &str) -> bool {
     asked.is_none_or(|asked| id.starts_with(asked) || name == asked)
-}
-
-/// Streams one file of the task's sandbox to stdout.
-pub(crate) async fn logs(task: &TaskView, file: &str, follow: bool) -> anyhow::Result<()> {
-    let channel = rpc::connect(Peer::Agent, &task.agent_url).await?;
-    let refused = |status: tonic::Status| rpc::refused(Peer::Agent, &task.agent_url, &status);
-    let mut chunks = SandboxClient::new(channel)
-        .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX)
-        .read(SandboxReadRequest {
-            framework_id: task.framework_id.clone(),
-            task_id: task.id.clone(),
-            path: file.to_owned(),
-            offset: 0,
-            length: None,
-            follow,
-            file: None,
-        })
-        .await
-        .map_err(refused)?
-        .into_inner();
-    while let Some(chunk) = chunks.message().await.map_err(refused)? {
-        if chunk.gap() {
-            output::complain(&format!(
-                "earlier output may be missing: {file} was rotated and deleted faster than it \
-                 could be read"
-            ));
-        }
-        output::bytes(&chunk.data)?;
-    }
-    Ok(())
 }
 
 fn show(ctx: &Context, task: &TaskView) -> anyhow::Result<()> {

@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use allotment_proto::allot::{GetUsageRequest, UsageRow, UsageView};
-use jiff::tz::TimeZone;
-use jiff::{Span, Timestamp, civil};
+use jiff::Timestamp;
 
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Cell, Format, Tone};
+use crate::values::time;
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -121,26 +121,4 @@ fn cells(row: &UsageRow) -> Vec<Cell> {
         .chain([Cell::from(row.tasks_started.to_string())])
         .chain(hours)
         .collect()
-}
-
-/// Parses a date, a time or an age into seconds since the Unix epoch.
-pub(crate) fn time(text: &str, now: Timestamp) -> Result<u64, &'static str> {
-    let in_utc = || {
-        TimeZone::UTC
-            .to_timestamp(text.parse::<civil::DateTime>().ok()?)
-            .ok()
-    };
-    let ago = || {
-        let age = text.parse::<Span>().ok()?.abs();
-        Some(
-            now.to_zoned(TimeZone::UTC)
-                .checked_sub(age)
-                .ok()?
-                .timestamp(),
-        )
-    };
-    let time = text.parse::<Timestamp>().ok().or_else(in_utc).or_else(ago);
-    let time =
-        time.ok_or("use a date (2026-11-01), a time (2026-11-01T08:00+01:00) or an age (12h, 7d)")?;
-    u64::try_from(time.as_second()).map_err(|_| "use a time in 1970 or later")
 }

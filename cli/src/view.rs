@@ -82,6 +82,19 @@ pub(crate) fn state(state: &str) -> Cell {
     Cell::new(state, tone)
 }
 
+/// The colour of an event, from the last word of its kind.
+pub(crate) fn tone(kind: &str) -> Tone {
+    match kind.rsplit('-').next().unwrap_or(kind) {
+        "registered" | "reregistered" | "connected" | "subscribed" | "running" | "accepted" => {
+            Tone::Good
+        }
+        "failed" | "lost" | "error" | "unreachable" | "disconnected" | "dropped" | "gone"
+        | "silent" | "suspected" | "full" | "refused" => Tone::Bad,
+        "staging" | "starting" | "killing" | "sent" | "rescinded" | "expired" => Tone::Busy,
+        _ => Tone::Plain,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,39 +1,23 @@
 //! `allot volume`: the data on the agents' disks.
 //!
-//! - `inventory`: the agents' volumes, joined with the frameworks' claims.
-//! - `node`: the operations on one agent. `archive`: export and import. `relocate`: move and remove.
+//! - [`crate::inventory`]: the agents' volumes, joined with the frameworks' claims.
+//! - `archive`: export and import. `relocate`: move and remove.
 
 mod archive;
-mod inventory;
-mod node;
 mod relocate;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use allotment_proto::allot::AgentView;
-
-use self::inventory::{Inventory, Kind, State, Volume};
 use crate::context::Context;
+use crate::inventory::{Inventory, Selector, State, Volume};
 use crate::output::{self, Cell, Format, Row, Tone, Watch};
-
-/// How many volumes a warning names.
-const NAMED_MAX: usize = 10;
 
 /// Arguments of `allot volume`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
-}
-
-#[derive(Debug, clap::Args)]
-struct Selector {
-    /// Volume id, eight or more of its characters, or its owner, such as /db or default/data-db-0
-    volume: String,
-    /// Look for the volume only on this node (id or host name) [default: all nodes]
-    #[arg(long)]
-    node: Option<String>,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -144,37 +128,6 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         Command::Rm { selector, force } => relocate::remove(ctx, &selector, force).await?,
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Warns that a node which is drained or removed has data.
-pub(crate) async fn warn_of_data(ctx: &Context, agent: &AgentView) {
-    let Ok(mut all) = Inventory::gather(ctx, Some(&agent.id), false).await else {
-        return;
-    };
-    all.volumes.retain(|it| it.kind != Kind::External);
-    if all.volumes.is_empty() {
-        return;
-    }
-    let names = all.volumes.iter().take(NAMED_MAX);
-    let names: Vec<&str> = names
-        .map(|it| it.owner.as_deref().unwrap_or(&it.id))
-        .collect();
-    output::note(&format!(
-        "node {} has volumes ({}): {}. Their data stays there, and their owners wait for it. Before you \
-         decommission the node, run `allot volume move VOLUME --to NODE`, or abandon the data with `allot volume rm`",
-        agent.hostname,
-        all.volumes.len(),
-        names.join(", ")
-    ));
-}
-
-/// Whether `owner` has a volume whose data is gone.
-pub(crate) async fn is_missing(ctx: &Context, owner: &str) -> anyhow::Result<bool> {
-    let mut all = Inventory::gather(ctx, None, false)
-        .await?
-        .volumes
-        .into_iter();
-    Ok(all.any(|it| it.owner.as_deref() == Some(owner) && it.state == State::Missing))
 }
 
 /// Prints the result of a change.

@@ -4,17 +4,14 @@
 //! framework, and `NAME/ID` by the framework of that name. Anything else goes to the master, and
 //! then to every framework.
 
-pub(crate) mod frameworks;
-
 use std::process::ExitCode;
 
 use allotment_operator::why::{why_app, why_job};
 use allotment_proto::allot::{WhyRequest, WhyResponse};
-use serde::Serialize;
 
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::output::{self, Format};
+use crate::explanations::{self, tell};
 
 /// Arguments of `allot why`.
 #[derive(Debug, clap::Args)]
@@ -71,13 +68,13 @@ pub(crate) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<ExitCode> 
 
 /// The framework that the subject names goes first, because a role can be called `NAME/ID`, too.
 async fn why_anything(ctx: &Context, subject: &str) -> anyhow::Result<()> {
-    let all = frameworks::list(ctx).await?;
+    let all = explanations::list(ctx).await?;
     let named = subject
         .split_once('/')
         .and_then(|(name, id)| Some((all.iter().find(|framework| framework.name == name)?, id)));
     if let Some((framework, id)) = named {
         let error = match framework.explain(Some(id)).await {
-            Ok(items) if !items.is_empty() => return frameworks::tell_all(ctx.output, &items),
+            Ok(items) if !items.is_empty() => return explanations::tell_all(ctx.output, &items),
             Ok(_) => Failure::NotFound(format!(
                 "framework {} has no workload named {id:?}; `allot why framework {0}` lists what \
                  is waiting or failing",
@@ -90,9 +87,9 @@ async fn why_anything(ctx: &Context, subject: &str) -> anyhow::Result<()> {
     }
     match ask_master(ctx, subject, None).await {
         Err(error) if matches!(error.downcast_ref(), Some(Failure::NotFound(_))) => {
-            match frameworks::search(&all, subject).await.as_slice() {
+            match explanations::search(&all, subject).await.as_slice() {
                 [] => Err(error),
-                items => frameworks::tell_all(ctx.output, items),
+                items => explanations::tell_all(ctx.output, items),
             }
         }
         answered => answered,
@@ -107,29 +104,13 @@ async fn ask_master(ctx: &Context, subject: &str, kind: Option<String>) -> anyho
     let answer = ctx.operator().await?.why(request).await;
     let mut answer: WhyResponse = answer.map_err(|s| ctx.refused(&s))?.into_inner();
     if answer.kind == "framework" {
-        let all = frameworks::list(ctx).await?;
+        let all = explanations::list(ctx).await?;
         if let Some(framework) = all.iter().find(|framework| framework.id == answer.id) {
             answer.lines.extend(framework.troubles().await);
         }
     }
     let title = format!("{} {}", answer.kind, answer.id);
     tell(ctx.output, &title, &answer, &answer.lines)
-}
-
-fn tell<T: Serialize>(
-    format: Format,
-    title: &str,
-    answer: &T,
-    lines: &[String],
-) -> anyhow::Result<()> {
-    if format != Format::Table {
-        return output::one(format, answer, &[]);
-    }
-    output::line(title)?;
-    lines.iter().try_for_each(|line| {
-        let line = output::Cell::from(line.as_str()).painted(false);
-        output::line(&format!("  {line}"))
-    })
 }
 
 /// `12` is a cluster of jobs and `12.3` one job, as in HTCondor.

@@ -25,7 +25,7 @@ pub(crate) struct Args {
     denied: bool,
     /// Start at this UTC date (2026-11-01), time (2026-11-01T08:00+01:00) or age (12h, 7d)
     /// [default: the start of the log]
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| crate::usage::time(text, jiff::Timestamp::now()))]
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| crate::values::time(text, jiff::Timestamp::now()))]
     since: Option<u64>,
     /// Show the newest N records that match
     #[arg(long, short = 'n', value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]

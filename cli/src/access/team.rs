@@ -10,7 +10,7 @@ use allotment_security::private;
 use super::{change, change_and_tell, list};
 use crate::context::Context;
 use crate::output::{self, Cell, Row, Watch};
-use crate::role::{Amounts, amounts};
+use crate::values::{Amounts, amounts};
 
 /// Arguments of `allot team`.
 #[derive(Debug, clap::Args)]

@@ -13,10 +13,10 @@ use clap::{ArgMatches, Args as _, FromArgMatches as _};
 use super::framework::{Flags, roles};
 use super::registries::Registries;
 use super::{Role, duration, serve, state_folder, usage};
-use crate::app::shutdown_delay;
 use crate::components::cluster::Settings;
 use crate::components::shipped::{Extension, Starting};
 use crate::context::Context;
+use crate::values::shutdown_delay;
 
 pub(crate) const COMMAND: Extension = Extension {
     augment: Args::augment_args,

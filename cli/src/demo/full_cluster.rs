@@ -74,7 +74,7 @@ async fn count_waiting(story: &Story) -> anyhow::Result<usize> {
         states: vec!["idle".to_owned()],
         ..Default::default()
     };
-    let mut batch = crate::job::connect(&story.ctx).await?;
+    let mut batch = crate::queue::connect(&story.ctx).await?;
     Ok(batch.client.list_jobs(request).await?.get_ref().jobs.len())
 }
 

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::screen::Screen;
 use crate::context::Context;
-use crate::events;
+use crate::view;
 
 /// As long as a slow machine may take for one step of the story.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -150,7 +150,7 @@ impl Story {
     fn tell(&mut self, heard: Heard) {
         match heard {
             Heard::Event(event) if self.tells_tasks || event.task_id.is_none() => {
-                let tone = events::tone(&event.kind);
+                let tone = view::tone(&event.kind);
                 self.screen.event(&event.kind, tone, &event.message);
             }
             Heard::Event(_) => {}

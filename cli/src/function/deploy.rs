@@ -6,10 +6,10 @@ use allotment_functions::definition::{Code, Definition, FunctionView, check_name
 use allotment_functions::trigger::{Http, Trigger};
 use hyper::{Method, StatusCode};
 
-use super::api::Api;
-use super::settings::{Settings, seconds};
 use crate::context::Context;
 use crate::exit::usage;
+use crate::function_client::api::Api;
+use crate::function_client::settings::{Settings, seconds};
 use crate::output::{self, Format};
 
 #[derive(Debug, clap::Args)]

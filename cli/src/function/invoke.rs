@@ -9,8 +9,8 @@ use allotment_functions::link::Outcome;
 use hyper::Request;
 
 use super::Named;
-use super::api::Api;
 use crate::exit::usage;
+use crate::function_client::api::Api;
 use crate::rpc::Peer;
 use crate::{http, output};
 

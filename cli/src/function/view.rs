@@ -5,7 +5,7 @@ use std::time::Duration;
 use allotment_functions::LogPage;
 use allotment_functions::definition::{Code, Definition, FailedEvent, FunctionView};
 
-use super::api::Api;
+use crate::function_client::api::Api;
 use crate::output::{self, Cell, Format, Row, Tone};
 
 const FOLLOW_EVERY: Duration = Duration::from_millis(250);

@@ -72,7 +72,7 @@ pub(super) async fn run(ctx: &Context, args: Args) -> anyhow::Result<()> {
         allot: args.allot,
         timeout: args.timeout,
     };
-    let is_volume_missing = async |app: &str| crate::volume::is_missing(ctx, app).await;
+    let is_volume_missing = async |app: &str| crate::inventory::is_missing(ctx, app).await;
     let installation = installer::install(ctx, &options, is_volume_missing).await?;
     let written = kubeconfig.merge(&installation.admin_kubeconfig()?)?;
     output::line(&format!(

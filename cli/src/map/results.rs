@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::inputs::{Label, Mode};
 use crate::context::Context;
-use crate::function::api::Api;
+use crate::function_client::api::Api;
 use crate::output::{self, Format};
 
 pub(super) struct Printer {

@@ -33,7 +33,7 @@ pub(super) struct Args {
 /// Starts the drain, and returns the node's latest state.
 pub(super) async fn run(ctx: &Context, args: Args) -> anyhow::Result<AgentView> {
     let node = super::find(ctx, &args.node).await?;
-    crate::volume::warn_of_data(ctx, &node).await;
+    crate::inventory::warn_of_data(ctx, &node).await;
     let request = SetAgentRequest {
         agent: node.id,
         activity: Activity::Drained.into(),

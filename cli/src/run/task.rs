@@ -1,14 +1,12 @@
 //! The task that the command line describes.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-
 use allotment_framework_sdk::{Task, TerminalSize};
 use allotment_run::ports::Published;
 use allotment_types::{Resources, TaskId};
 
 use super::Args;
 use crate::exit::Failure;
+use crate::values::variables;
 
 /// What is to run, and which ports lead to it.
 ///
@@ -30,7 +28,7 @@ pub(super) fn read(args: Args) -> Result<(Task, Vec<Published>), Failure> {
         .map_err(|error| Failure::Usage(error.to_string()))?;
     let mut env = variables(&args.env_file, &args.env)?;
     let terminal = args.tty.then(|| {
-        let size = crate::task::window();
+        let size = crate::task_io::window();
         let side = |n: u32| u16::try_from(n).unwrap_or(0);
         TerminalSize {
             rows: side(size.rows),
@@ -66,72 +64,6 @@ fn short_name(program: Option<&String>, image: Option<&str>) -> String {
         }
         (None, None) => String::new(),
     }
-}
-
-/// The environment that `--env-file` and `--env` describe.
-pub(crate) fn variables(
-    files: &[PathBuf],
-    given: &[String],
-) -> Result<BTreeMap<String, String>, Failure> {
-    let mut env = BTreeMap::new();
-    for file in files {
-        env.extend(variables_in(file)?);
-    }
-    for text in given {
-        let (key, value) = variable(text)?;
-        env.insert(key, value);
-    }
-    Ok(env)
-}
-
-/// `K=V`, or `K` with its value from here.
-fn variable(text: &str) -> Result<(String, String), Failure> {
-    let (key, value) = match text.split_once('=') {
-        Some((key, value)) => (key.to_owned(), value.to_owned()),
-        None => {
-            let value = std::env::var(text).map_err(|error| {
-                Failure::Usage(format!(
-                    "--env {text} copies a local variable, which cannot be read ({error}); use \
-                     --env {text}=VALUE"
-                ))
-            })?;
-            (text.to_owned(), value)
-        }
-    };
-    if key.is_empty() || key.contains('\0') || value.contains('\0') {
-        return Err(Failure::Usage(format!(
-            "--env {key:?} is not a valid variable name; use --env NAME=VALUE"
-        )));
-    }
-    Ok((key, value))
-}
-
-/// The variables of a file as Docker reads it: values as they stand, quotes included; a name alone
-/// takes its value from here, where it has one.
-fn variables_in(file: &Path) -> Result<Vec<(String, String)>, Failure> {
-    let place = file.display();
-    let text = std::fs::read_to_string(file)
-        .map_err(|error| Failure::Usage(format!("cannot read {place}: {error}")))?;
-    let mut variables = Vec::new();
-    let text = text.trim_start_matches('\u{feff}');
-    for (n, line) in text.lines().enumerate() {
-        let line = line.trim_start();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        let (key, value) = match line.split_once('=') {
-            Some((key, value)) => (key, Some(value.to_owned())),
-            None => (line, std::env::var(line).ok()),
-        };
-        if key.is_empty() || key.contains(char::is_whitespace) || line.contains('\0') {
-            return Err(Failure::Usage(format!(
-                "{place}, line {}: {key:?} is not a valid variable name; use NAME=VALUE",
-                n + 1
-            )));
-        }
-        variables.extend(value.map(|value| (key.to_owned(), value)));
-    }
-    Ok(variables)
 }
 
 #[cfg(test)]

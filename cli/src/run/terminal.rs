@@ -7,7 +7,7 @@ use allotment_proto::allot::AttachStart;
 
 use super::note;
 use crate::exit;
-use crate::task::{Left, at_terminal};
+use crate::task_io::{Left, at_terminal};
 
 /// Between two tries to get back to a terminal whose agent was lost.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);

@@ -10,12 +10,12 @@ use anyhow::Context as _;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::inventory::{Inventory, State};
-use super::node::{Chunks, Node};
 use super::{Selector, report};
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::exit::usage;
+use crate::inventory::node::{Chunks, Node};
+use crate::inventory::{Inventory, State};
 use crate::{files, output};
 
 const CHUNK_LEN: u64 = 256 << 10;

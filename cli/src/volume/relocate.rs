@@ -6,11 +6,11 @@
 use allotment_proto::allot::{VolumeRef, VolumeSeal};
 use anyhow::{Context as _, bail};
 
-use super::inventory::{Inventory, Kind, State, Volume};
-use super::node::Node;
 use super::{Selector, report};
 use crate::context::Context;
 use crate::exit::usage;
+use crate::inventory::node::Node;
+use crate::inventory::{Inventory, Kind, State, Volume};
 
 fn ids<'a>(volumes: &[&'a Volume]) -> Vec<&'a str> {
     volumes.iter().map(|it| it.id.as_str()).collect()

@@ -198,3 +198,114 @@ fn core_is_found_in_code_but_not_in_comments() {
         assert!(!sees_core(code, 2), "{code}");
     }
 }
+
+/// The modules of `cli/src` that are not commands. Any module may import them.
+const SHARED_MODULES: [&str; 19] = [
+    "amount",
+    "cli",
+    "components",
+    "context",
+    "credentials",
+    "exit",
+    "explanations",
+    "files",
+    "function_client",
+    "help",
+    "inventory",
+    "logging",
+    "output",
+    "queue",
+    "reference",
+    "signals",
+    "task_io",
+    "values",
+    "view",
+];
+
+/// The files that dispatch to commands. `allot master` and `allot spark` are both a component and a
+/// group of commands.
+const DISPATCHERS: [&str; 4] = [
+    "main.rs",
+    "cli.rs",
+    "components/master.rs",
+    "components/spark.rs",
+];
+
+fn source_files(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let expand = |path: PathBuf| {
+        if path.is_dir() {
+            source_files(&path)
+        } else {
+            vec![path]
+        }
+    };
+    paths
+        .flat_map(expand)
+        .filter(|path| path.extension().is_some_and(|it| it == "rs"))
+        .collect()
+}
+
+/// The first segment of every path that starts with `crate::`, outside comments.
+fn imported_modules(source: &str) -> BTreeSet<String> {
+    let code: String = source
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("//"))
+        .collect();
+    let first_word = |text: &str| -> String {
+        let characters = text.trim_start().chars();
+        characters
+            .take_while(|c| c.is_alphanumeric() || *c == '_')
+            .collect()
+    };
+    let mut modules = BTreeSet::new();
+    for path in code.split("crate::").skip(1) {
+        modules.insert(first_word(path));
+        let mut depth = 0;
+        for (at, c) in path.char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            if depth == 0 {
+                break;
+            }
+            if depth == 1 && matches!(c, '{' | ',') {
+                modules.insert(first_word(&path[at + 1..]));
+            }
+        }
+    }
+    modules.remove("");
+    modules
+}
+
+#[test]
+fn imports_are_found_in_paths_and_in_groups() {
+    let source = "use crate::{a::{x, y}, b};\n// crate::z\nfn f() { crate::c::g(1, n) }";
+    assert_eq!(Vec::from_iter(imported_modules(source)), ["a", "b", "c"]);
+}
+
+#[test]
+fn commands_do_not_import_commands() {
+    let src = root().join("cli/src");
+    let is_command = |module: &str| {
+        let exists = src.join(module).is_dir() || src.join(format!("{module}.rs")).exists();
+        exists && !SHARED_MODULES.contains(&module)
+    };
+    let mut wrong = Vec::new();
+    for file in source_files(&src) {
+        let name = file.strip_prefix(&src).unwrap().to_str().unwrap();
+        if DISPATCHERS.contains(&name) {
+            continue;
+        }
+        let own = name.split(['/', '.']).next().unwrap();
+        let imported = imported_modules(&std::fs::read_to_string(&file).unwrap());
+        let commands = imported
+            .iter()
+            .filter(|module| *module != own && is_command(module));
+        wrong.extend(commands.map(|module| format!("{name} imports {module}")));
+    }
+    assert!(
+        wrong.is_empty(),
+        "move the shared code out of the command:\n{}",
+        wrong.join("\n")
+    );
+}

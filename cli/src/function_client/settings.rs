@@ -51,7 +51,7 @@ fn mib(text: &str) -> Result<u32, String> {
 }
 
 /// Parses whole seconds, as a number or a duration.
-pub(super) fn seconds(text: &str) -> Result<u32, String> {
+pub(crate) fn seconds(text: &str) -> Result<u32, String> {
     text.parse().or_else(|_| {
         let time = Some(duration(text)?).filter(|time| time.subsec_nanos() == 0);
         time.and_then(|time| time.as_secs().try_into().ok())
@@ -78,7 +78,7 @@ impl Settings {
         definition.workers_max = self.max_workers.or(definition.workers_max);
         definition
             .environment
-            .extend(crate::run::variables(&self.env_file, &self.env)?);
+            .extend(crate::values::variables(&self.env_file, &self.env)?);
         Ok(())
     }
 

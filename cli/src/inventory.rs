@@ -1,5 +1,7 @@
 //! The agents' volumes, joined with the frameworks' claims.
 
+pub(crate) mod node;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -12,14 +14,13 @@ use hyper::Method;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::Selector;
-use super::node::Node;
+use self::node::Node;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::exit::usage;
-use crate::http;
+use crate::explanations::{self, Serving};
 use crate::rpc::Peer;
-use crate::why::frameworks::{self, Serving};
+use crate::{http, output};
 
 const REQUESTS_AT_ONCE: usize = 64;
 const FRAMEWORK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +28,7 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     #[default]
     Persistent,
     Named,
@@ -36,7 +37,7 @@ pub(super) enum Kind {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum State {
+pub(crate) enum State {
     InUse,
     Unused,
     Leaving,
@@ -50,27 +51,27 @@ pub(super) enum State {
 
 /// A volume on one agent.
 #[derive(Debug, Clone, Default, Serialize)]
-pub(super) struct Volume {
-    pub(super) id: String,
-    pub(super) kind: Kind,
-    pub(super) state: State,
-    pub(super) owner: Option<String>,
-    pub(super) framework: Option<String>,
+pub(crate) struct Volume {
+    pub(crate) id: String,
+    pub(crate) kind: Kind,
+    pub(crate) state: State,
+    pub(crate) owner: Option<String>,
+    pub(crate) framework: Option<String>,
     /// The framework that created it has responded, and does not claim it.
-    pub(super) is_orphan: bool,
-    pub(super) role: Option<String>,
-    pub(super) size_mib: Option<f64>,
-    pub(super) used_mib: Option<f64>,
+    pub(crate) is_orphan: bool,
+    pub(crate) role: Option<String>,
+    pub(crate) size_mib: Option<f64>,
+    pub(crate) used_mib: Option<f64>,
     /// The agent's host name, or its id if it has left.
-    pub(super) node: String,
-    pub(super) agent_id: String,
-    pub(super) path: Option<String>,
-    pub(super) tasks: Vec<String>,
+    pub(crate) node: String,
+    pub(crate) agent_id: String,
+    pub(crate) path: Option<String>,
+    pub(crate) tasks: Vec<String>,
     #[serde(skip)]
-    pub(super) data: Option<VolumeRef>,
+    pub(crate) data: Option<VolumeRef>,
     /// With the URLs of their frameworks.
     #[serde(skip)]
-    pub(super) claims: Vec<(String, VolumeClaim)>,
+    pub(crate) claims: Vec<(String, VolumeClaim)>,
 }
 
 impl Volume {
@@ -105,7 +106,7 @@ impl Volume {
     }
 
     /// The reference for its agent, or why its files cannot be reached.
-    pub(super) fn files(&self) -> anyhow::Result<&VolumeRef> {
+    pub(crate) fn files(&self) -> anyhow::Result<&VolumeRef> {
         let (id, node) = (&self.id, &self.node);
         match (&self.data, self.state) {
             _ if self.kind == Kind::External => Err(usage(format!(
@@ -122,7 +123,7 @@ impl Volume {
     }
 
     /// Tells its framework, if it has one, that the data is on `agent`, or abandoned.
-    pub(super) async fn reassign(
+    pub(crate) async fn reassign(
         &self,
         agent: Option<&AgentView>,
         dry_run: bool,
@@ -143,10 +144,10 @@ impl Volume {
 }
 
 #[derive(Debug)]
-pub(super) struct Inventory {
-    pub(super) volumes: Vec<Volume>,
+pub(crate) struct Inventory {
+    pub(crate) volumes: Vec<Volume>,
     /// A sentence for each agent that did not respond.
-    pub(super) gaps: Vec<String>,
+    pub(crate) gaps: Vec<String>,
     agents: Vec<AgentView>,
 }
 
@@ -169,7 +170,7 @@ async fn volumes_of(agent: &AgentView, measure: bool) -> anyhow::Result<Vec<Volu
 
 impl Inventory {
     /// Lists the volumes of all agents, or of the agent `only`.
-    pub(super) async fn gather(
+    pub(crate) async fn gather(
         ctx: &Context,
         only: Option<&str>,
         measure: bool,
@@ -198,7 +199,7 @@ impl Inventory {
             }
         }
         let hostnames: BTreeMap<_, _> = agents.iter().map(|it| (&it.id, &it.hostname)).collect();
-        let connected = frameworks::list(ctx)
+        let connected = explanations::list(ctx)
             .await?
             .into_iter()
             .filter(|it| it.is_connected);
@@ -257,7 +258,7 @@ impl Inventory {
         })
     }
 
-    pub(super) fn select(&self, selector: &Selector) -> Result<&Volume, Failure> {
+    pub(crate) fn select(&self, selector: &Selector) -> Result<&Volume, Failure> {
         let (asked, node) = (&selector.volume, selector.node.as_ref());
         let there = self
             .volumes
@@ -291,7 +292,7 @@ impl Inventory {
     }
 
     /// All volumes of the instance that `volume` belongs to.
-    pub(super) fn with_siblings<'a>(&'a self, volume: &'a Volume) -> Vec<&'a Volume> {
+    pub(crate) fn with_siblings<'a>(&'a self, volume: &'a Volume) -> Vec<&'a Volume> {
         let instance = |it: &'a Volume| match &it.claims[..] {
             [(url, claim)] => Some((url, &claim.instance, &claim.agent)),
             _ => None,
@@ -307,16 +308,59 @@ impl Inventory {
     }
 
     /// The volume with the same id and role on another agent.
-    pub(super) fn copy_on(&self, agent: &AgentView, of: &Volume) -> Option<&Volume> {
+    pub(crate) fn copy_on(&self, agent: &AgentView, of: &Volume) -> Option<&Volume> {
         let mut stored = self.volumes.iter().filter(|it| it.data.is_some());
         stored.find(|it| it.agent_id == agent.id && it.id == of.id && it.role == of.role)
     }
 
     /// Connects to a node, given by id or host name.
-    pub(super) async fn node(&self, name: &str) -> anyhow::Result<Node> {
+    pub(crate) async fn node(&self, name: &str) -> anyhow::Result<Node> {
         Node::connect(crate::view::pick("node", name, &self.agents, |it| {
             (&it.id, &it.hostname)
         })?)
         .await
     }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Selector {
+    /// Volume id, eight or more of its characters, or its owner, such as /db or default/data-db-0
+    pub(crate) volume: String,
+    /// Look for the volume only on this node (id or host name) [default: all nodes]
+    #[arg(long)]
+    pub(crate) node: Option<String>,
+}
+
+/// How many volumes a warning names.
+const NAMED_MAX: usize = 10;
+
+/// Whether `owner` has a volume whose data is gone.
+pub(crate) async fn is_missing(ctx: &Context, owner: &str) -> anyhow::Result<bool> {
+    let mut all = Inventory::gather(ctx, None, false)
+        .await?
+        .volumes
+        .into_iter();
+    Ok(all.any(|it| it.owner.as_deref() == Some(owner) && it.state == State::Missing))
+}
+
+/// Warns that a node which is drained or removed has data.
+pub(crate) async fn warn_of_data(ctx: &Context, agent: &AgentView) {
+    let Ok(mut all) = Inventory::gather(ctx, Some(&agent.id), false).await else {
+        return;
+    };
+    all.volumes.retain(|it| it.kind != Kind::External);
+    if all.volumes.is_empty() {
+        return;
+    }
+    let names = all.volumes.iter().take(NAMED_MAX);
+    let names: Vec<&str> = names
+        .map(|it| it.owner.as_deref().unwrap_or(&it.id))
+        .collect();
+    output::note(&format!(
+        "node {} has volumes ({}): {}. Their data stays there, and their owners wait for it. Before you \
+         decommission the node, run `allot volume move VOLUME --to NODE`, or abandon the data with `allot volume rm`",
+        agent.hostname,
+        all.volumes.len(),
+        names.join(", ")
+    ));
 }

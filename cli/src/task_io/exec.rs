@@ -39,9 +39,9 @@ Exit codes:
   202      invalid usage (2 when a flag is unknown or malformed)
   203      the task was not found or is not running
   204      master or agent cannot be reached")]
-pub(super) struct Args {
+pub(crate) struct Args {
     /// Task id or id prefix
-    pub(super) task: String,
+    pub(crate) task: String,
     /// Forward stdin to the command
     #[arg(long, short)]
     interactive: bool,
@@ -57,7 +57,7 @@ pub(super) struct Args {
 }
 
 /// Runs it; the exit code.
-pub(super) async fn run(task: &TaskView, args: Args) -> anyhow::Result<u8> {
+pub(crate) async fn run(task: &TaskView, args: Args) -> anyhow::Result<u8> {
     let (interactive, tty) = (args.interactive, args.tty);
     let start = ExecStart {
         framework_id: task.framework_id.clone(),

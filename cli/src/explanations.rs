@@ -6,6 +6,7 @@ use allotment_framework_sdk::runtime::{Explanation, Report};
 use allotment_proto::allot::ListFrameworksRequest;
 use futures_util::{StreamExt as _, stream};
 use hyper::Method;
+use serde::Serialize;
 
 use crate::context::{Context, base_url};
 use crate::http;
@@ -22,7 +23,7 @@ const LISTED_MAX: usize = 10;
 /// A framework with a URL.
 #[derive(Debug, Clone)]
 pub(crate) struct Serving {
-    pub(super) id: String,
+    pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) url: String,
     pub(crate) is_connected: bool,
@@ -54,7 +55,7 @@ pub(crate) async fn list(ctx: &Context) -> anyhow::Result<Vec<Serving>> {
 
 impl Serving {
     /// Explains `subject`, or everything that waits or fails.
-    pub(super) async fn explain(&self, subject: Option<&str>) -> anyhow::Result<Vec<Explanation>> {
+    pub(crate) async fn explain(&self, subject: Option<&str>) -> anyhow::Result<Vec<Explanation>> {
         let query = subject.map(|subject| format!("?subject={}", allotment_page::escaped(subject)));
         let url = format!("{}/v1/why{}", self.url, query.unwrap_or_default());
         let reply = http::request(Peer::Framework, Method::GET, &url, None).await?;
@@ -71,7 +72,7 @@ impl Serving {
     }
 
     /// One line for each unit of work that waits or fails.
-    pub(super) async fn troubles(&self) -> Vec<String> {
+    pub(crate) async fn troubles(&self) -> Vec<String> {
         let items = self.try_explain(None).await;
         let line = |item: &Explanation| format!("{}: {}", title(item), item.headline);
         let mut lines: Vec<String> = items.iter().take(LISTED_MAX).map(line).collect();
@@ -86,7 +87,7 @@ impl Serving {
 }
 
 /// What any framework knows by this name.
-pub(super) async fn search(all: &[Serving], subject: &str) -> Vec<Explanation> {
+pub(crate) async fn search(all: &[Serving], subject: &str) -> Vec<Explanation> {
     let requests = stream::iter(all).map(|framework| framework.try_explain(Some(subject)));
     requests.buffered(PARALLEL).concat().await
 }
@@ -99,7 +100,7 @@ fn title(item: &Explanation) -> String {
 }
 
 /// Prints explanations. As JSON or YAML, one is an object and several are a list.
-pub(super) fn tell_all(format: Format, items: &[Explanation]) -> anyhow::Result<()> {
+pub(crate) fn tell_all(format: Format, items: &[Explanation]) -> anyhow::Result<()> {
     if format != Format::Table {
         let value = |item: &Explanation| {
             item.details
@@ -120,6 +121,23 @@ pub(super) fn tell_all(format: Format, items: &[Explanation]) -> anyhow::Result<
             lines => lines.to_vec(),
         };
         let title = output::Cell::from(title(item)).painted(false);
-        super::tell(format, &title, item, &lines)
+        tell(format, &title, item, &lines)
+    })
+}
+
+/// Prints one explanation.
+pub(crate) fn tell<T: Serialize>(
+    format: Format,
+    title: &str,
+    answer: &T,
+    lines: &[String],
+) -> anyhow::Result<()> {
+    if format != Format::Table {
+        return output::one(format, answer, &[]);
+    }
+    output::line(title)?;
+    lines.iter().try_for_each(|line| {
+        let line = output::Cell::from(line.as_str()).painted(false);
+        output::line(&format!("  {line}"))
     })
 }

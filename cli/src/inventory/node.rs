@@ -33,16 +33,16 @@ const POLL: Duration = Duration::from_millis(100);
 const POLLS_MAX: u32 = 300;
 
 /// An archive in pieces.
-pub(super) type Chunks<'a> = LocalBoxStream<'a, anyhow::Result<Bytes>>;
+pub(crate) type Chunks<'a> = LocalBoxStream<'a, anyhow::Result<Bytes>>;
 
 #[derive(Debug)]
-pub(super) struct Node {
-    pub(super) agent: AgentView,
+pub(crate) struct Node {
+    pub(crate) agent: AgentView,
     channel: Channel,
 }
 
 impl Node {
-    pub(super) async fn connect(agent: &AgentView) -> anyhow::Result<Self> {
+    pub(crate) async fn connect(agent: &AgentView) -> anyhow::Result<Self> {
         let channel = rpc::connect_with_timeout(Peer::Agent, &agent.url, TRANSFER_TIMEOUT).await?;
         Ok(Self {
             agent: agent.clone(),
@@ -64,21 +64,21 @@ impl Node {
         rpc::refused(Peer::Agent, &self.agent.url, status)
     }
 
-    pub(super) async fn list(&self, measure: bool) -> anyhow::Result<ListVolumesResponse> {
+    pub(crate) async fn list(&self, measure: bool) -> anyhow::Result<ListVolumesResponse> {
         let mut request = ListVolumesRequest::default();
         request.measure = Some(measure);
         let response = self.client().list(request).await;
         Ok(response.map_err(|it| self.refused(&it))?.into_inner())
     }
 
-    pub(super) async fn seal(&self, volume: &VolumeRef, seal: VolumeSeal) -> anyhow::Result<()> {
+    pub(crate) async fn seal(&self, volume: &VolumeRef, seal: VolumeSeal) -> anyhow::Result<()> {
         let mut request = SealVolumeRequest::default();
         (request.volume, request.seal) = (volume.clone(), seal.into());
         let response = self.client().seal(request).await;
         response.map(drop).map_err(|it| self.refused(&it))
     }
 
-    pub(super) async fn export(&self, volume: &VolumeRef) -> anyhow::Result<Chunks<'_>> {
+    pub(crate) async fn export(&self, volume: &VolumeRef) -> anyhow::Result<Chunks<'_>> {
         let response = self.client().export(volume.clone()).await;
         let chunks = response.map_err(|it| self.refused(&it))?.into_inner();
         Ok(chunks
@@ -87,7 +87,7 @@ impl Node {
             .boxed_local())
     }
 
-    pub(super) async fn import(
+    pub(crate) async fn import(
         &self,
         volume: &VolumeRef,
         replace: bool,
@@ -117,7 +117,7 @@ impl Node {
     }
 
     /// Creates a volume like `model`. No task can use it until an import has finished.
-    pub(super) async fn create(
+    pub(crate) async fn create(
         &self,
         ctx: &Context,
         model: &VolumeRef,
@@ -152,7 +152,7 @@ impl Node {
     }
 
     /// Deletes a volume's data, and releases its disk.
-    pub(super) async fn destroy(&self, ctx: &Context, volume: &VolumeRef) -> anyhow::Result<()> {
+    pub(crate) async fn destroy(&self, ctx: &Context, volume: &VolumeRef) -> anyhow::Result<()> {
         if volume.persistent.is_none() {
             let response = self.client().remove(volume.clone()).await;
             return response.map(drop).map_err(|it| self.refused(&it));

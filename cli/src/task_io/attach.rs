@@ -35,16 +35,16 @@ key, including Ctrl-C, and its window size follows yours. Press Ctrl-P Ctrl-Q to
 
 Exit codes: as for `allot run`, with the task as the command; 128 + N when signal N stopped this
 command.")]
-pub(super) struct Args {
+pub(crate) struct Args {
     /// Task id or id prefix
-    pub(super) task: String,
+    pub(crate) task: String,
 }
 
 /// The keys that leave the task alone: Ctrl-P and Ctrl-Q.
 const DETACH: [u8; 2] = [0x10, 0x11];
 
 /// Copies its output, and to its terminal what is typed, until it ends; the exit code.
-pub(super) async fn run(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
+pub(crate) async fn run(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
     let start = AttachStart {
         framework_id: task.framework_id.clone(),
         task_id: task.id.clone(),
@@ -304,7 +304,7 @@ impl Place {
 async fn how_it_ended(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
     const PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
     loop {
-        let runs = super::list(ctx, Some(&task.id), true).await?;
+        let runs = allotment_operator::task::list(ctx, Some(&task.id), true).await?;
         let run = runs.into_iter().find(|run| {
             run.id == task.id
                 && run.framework_id == task.framework_id

@@ -1,0 +1,48 @@
+//! Connects this process's terminal and streams to a task.
+//!
+//! - [`exec`]: a command beside a task. [`attach`]: what it says from now on, and its terminal.
+//! - `terminal`: the one we run in. `writer`: our own output.
+
+pub(crate) mod attach;
+pub(crate) mod exec;
+mod terminal;
+mod writer;
+
+use allotment_proto::allot::sandbox_client::SandboxClient;
+use allotment_proto::allot::{SandboxReadRequest, TaskView};
+
+pub(crate) use attach::{Left, at_terminal};
+pub(crate) use terminal::window;
+
+use crate::output;
+use crate::rpc::{self, Peer};
+
+/// Streams one file of the task's sandbox to stdout.
+pub(crate) async fn logs(task: &TaskView, file: &str, follow: bool) -> anyhow::Result<()> {
+    let channel = rpc::connect(Peer::Agent, &task.agent_url).await?;
+    let refused = |status: tonic::Status| rpc::refused(Peer::Agent, &task.agent_url, &status);
+    let mut chunks = SandboxClient::new(channel)
+        .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX)
+        .read(SandboxReadRequest {
+            framework_id: task.framework_id.clone(),
+            task_id: task.id.clone(),
+            path: file.to_owned(),
+            offset: 0,
+            length: None,
+            follow,
+            file: None,
+        })
+        .await
+        .map_err(refused)?
+        .into_inner();
+    while let Some(chunk) = chunks.message().await.map_err(refused)? {
+        if chunk.gap() {
+            output::complain(&format!(
+                "earlier output may be missing: {file} was rotated and deleted faster than it \
+                 could be read"
+            ));
+        }
+        output::bytes(&chunk.data)?;
+    }
+    Ok(())
+}
