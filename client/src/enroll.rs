@@ -311,8 +311,8 @@ pub async fn login(
 pub(crate) fn leader_among<'a>(
     credentials: &'a Credentials,
     masters: &'a [String],
-) -> BoxFuture<'a, Result<Found, String>> {
-    Box::pin(async move { Ok(leader(&mut Applicant::Known(credentials), masters).await?) })
+) -> BoxFuture<'a, Result<Found, EnrollmentError>> {
+    Box::pin(async move { leader(&mut Applicant::Known(credentials), masters).await })
 }
 
 /// Renews a long-running process's certificate when it is due and after a CA rotation, for as long

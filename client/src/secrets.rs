@@ -54,7 +54,9 @@ impl SecretReader {
                         let known = self.credentials.material().map(|held| held.masters);
                         let masters = [known.unwrap_or_default(), self.masters.clone()].concat();
                         let found = leader_among(&self.credentials, &masters).await;
-                        found.map_err(Status::unavailable)?.channel
+                        found
+                            .map_err(|error| Status::unavailable(error.to_string()))?
+                            .channel
                     }
                 };
                 let path = path.to_owned();

@@ -16,17 +16,39 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// over is found long before heartbeats are missed.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
+/// Why there is no connection to a master or an agent.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PeerConnectError {
+    #[error("address {url:?} is not of the form http://host:port")]
+    WrongScheme { url: String },
+    #[error("address {url:?} is not of the form http://host:port: {cause}")]
+    InvalidAddress { url: String, cause: String },
+    #[error("{0}")]
+    Credentials(String),
+    #[error(
+        "cannot reach {role} {place}: {cause}; check that `{command}` is running there and that \
+         the address is correct"
+    )]
+    Unreachable {
+        role: String,
+        place: String,
+        cause: String,
+        command: String,
+    },
+}
+
 /// An endpoint for `url` (`http://host:port`), or what is wrong with it.
-pub(crate) fn endpoint(url: &str) -> Result<Endpoint, String> {
+pub(crate) fn endpoint(url: &str) -> Result<Endpoint, PeerConnectError> {
     if !url.starts_with("http://") {
-        return Err(format!(
-            "address {url:?} is not of the form http://host:port"
-        ));
+        return Err(PeerConnectError::WrongScheme {
+            url: url.to_owned(),
+        });
     }
     Ok(
         allotment_client::channel::endpoint(url, CONNECT_TIMEOUT, KEEPALIVE)
-            .map_err(|error| {
-                format!("address {url:?} is not of the form http://host:port: {error}")
+            .map_err(|error| PeerConnectError::InvalidAddress {
+                url: url.to_owned(),
+                cause: error.to_string(),
             })?
             // A batch of a few thousand updates fits without waiting for the receiver's window.
             .initial_stream_window_size(1 << 20)
@@ -35,9 +57,14 @@ pub(crate) fn endpoint(url: &str) -> Result<Endpoint, String> {
 }
 
 /// Connects to `url`; `role` and `command` say who should answer there.
-pub(crate) async fn connect(url: &str, role: &str, command: &str) -> Result<Channel, String> {
+pub(crate) async fn connect(
+    url: &str,
+    role: &str,
+    command: &str,
+) -> Result<Channel, PeerConnectError> {
     let place = url.strip_prefix("http://").unwrap_or(url);
-    let credentials = Credentials::of_process().map_err(|error| error.to_string())?;
+    let credentials = Credentials::of_process()
+        .map_err(|error| PeerConnectError::Credentials(error.to_string()))?;
     let kind = if role == "agent" {
         Kind::Agent
     } else {
@@ -47,12 +74,11 @@ pub(crate) async fn connect(url: &str, role: &str, command: &str) -> Result<Chan
         tokio::spawn(keep(credentials.clone(), Vec::new()));
     }
     let connected = credentials.connect(&endpoint(url)?, kind).await;
-    connected.map_err(|error| {
-        let cause = innermost(&error);
-        format!(
-            "cannot reach {role} {place}: {cause}; check that `{command}` is running there and \
-             that the address is correct"
-        )
+    connected.map_err(|error| PeerConnectError::Unreachable {
+        role: role.to_owned(),
+        place: place.to_owned(),
+        cause: innermost(&error),
+        command: command.to_owned(),
     })
 }
 
@@ -62,13 +88,17 @@ pub(crate) fn status_text(status: &Status) -> String {
         Code::Unimplemented => {
             "the server does not implement this API; check the address and the version".to_owned()
         }
-        Code::Unknown | Code::Internal if status.message().contains("content-type") => {
-            "the server does not speak gRPC; check the address".to_owned()
-        }
+        _ if is_not_grpc(status) => "the server does not speak gRPC; check the address".to_owned(),
         code if status.message().is_empty() => code.description().to_owned(),
         _ => match status.source() {
             Some(source) => format!("{}: {}", status.message(), innermost(source)),
             None => status.message().to_owned(),
         },
     }
+}
+
+/// Whether the server responded in another protocol. Only the message tells this from other errors.
+fn is_not_grpc(status: &Status) -> bool {
+    matches!(status.code(), Code::Unknown | Code::Internal)
+        && status.message().contains("content-type")
 }

@@ -130,7 +130,12 @@ impl Cluster {
                 let answer = leader.list_agents(allot::ListAgentsRequest {}).await?;
                 Ok(answer.into_inner().agents)
             });
-            let mut agents: Vec<_> = listed.await?.into_iter().map(details).collect();
+            let mut agents: Vec<_> = listed
+                .await
+                .map_err(|error| error.to_string())?
+                .into_iter()
+                .map(details)
+                .collect();
             agents.sort_by(|a, b| a.agent.id.cmp(&b.agent.id));
             Ok(agents)
         })
@@ -146,7 +151,12 @@ impl Cluster {
                 let answer = leader.list_roles(allot::ListRolesRequest {}).await?;
                 Ok(answer.into_inner().roles)
             });
-            Ok(listed.await?.into_iter().map(share).collect())
+            Ok(listed
+                .await
+                .map_err(|error| error.to_string())?
+                .into_iter()
+                .map(share)
+                .collect())
         })
     }
 
@@ -167,7 +177,12 @@ impl Cluster {
                     kind: view.state?,
                 })
             };
-            Ok(listed.await?.into_iter().filter_map(blocked).collect())
+            Ok(listed
+                .await
+                .map_err(|error| error.to_string())?
+                .into_iter()
+                .filter_map(blocked)
+                .collect())
         })
     }
 
@@ -178,7 +193,7 @@ impl Cluster {
     pub(crate) fn place<'a>(
         &'a self,
         agent: &'a AgentId,
-    ) -> BoxFuture<'a, Result<Option<Place>, String>> {
+    ) -> BoxFuture<'a, Result<Option<Place>, MasterCallError>> {
         Box::pin(async move {
             let found = self.ask_leader(|mut leader| {
                 let agent_id = agent.to_string();
@@ -212,7 +227,7 @@ impl Cluster {
     async fn ask_leader<T, F>(
         &self,
         question: impl Fn(OperatorClient<Channel>) -> F,
-    ) -> Result<T, String>
+    ) -> Result<T, MasterCallError>
     where
         F: Future<Output = Result<T, Status>>,
     {
@@ -227,11 +242,11 @@ impl Cluster {
         &self,
         timeout: Duration,
         question: impl Fn(Channel) -> F,
-    ) -> Result<T, String>
+    ) -> Result<T, MasterCallError>
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let mut reason = String::new();
+        let mut reason = MasterCallError::NoMasters;
         let held = self.channel.lock().await.clone();
         if let Some(channel) = held {
             match answered(timeout, question(channel)).await {
@@ -243,9 +258,12 @@ impl Cluster {
         for master in self.masters.iter() {
             let found = leader::enter(master, &self.masters, &self.home);
             let found = tokio::time::timeout(CALL_TIMEOUT, found).await;
+            let found = found.map(|found| found.map_err(MasterCallError::Search));
             let found = found.unwrap_or_else(|_| {
                 let place = master.strip_prefix("http://").unwrap_or(master);
-                Err(format!("master {place} did not report a leader"))
+                Err(MasterCallError::SearchTimeout {
+                    place: place.to_owned(),
+                })
             });
             match found {
                 Ok((leader, _)) => {
@@ -264,6 +282,22 @@ impl Cluster {
     }
 }
 
+/// Why a call to the leader failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum MasterCallError {
+    /// The list of masters is empty.
+    #[error("")]
+    NoMasters,
+    #[error(transparent)]
+    Search(leader::LeaderSearchError),
+    #[error("master {place} did not report a leader")]
+    SearchTimeout { place: String },
+    #[error("no response within {} s", .0.as_secs())]
+    Timeout(Duration),
+    #[error("{0}")]
+    Rejected(String),
+}
+
 /// Where an agent was heard last.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
@@ -278,11 +312,11 @@ pub(crate) struct Place {
 async fn answered<T>(
     timeout: Duration,
     answer: impl Future<Output = Result<T, Status>>,
-) -> Result<T, String> {
+) -> Result<T, MasterCallError> {
     tokio::time::timeout(timeout, answer)
         .await
-        .map_err(|_| format!("no response within {} s", timeout.as_secs()))?
-        .map_err(|status| channel::status_text(&status))
+        .map_err(|_| MasterCallError::Timeout(timeout))?
+        .map_err(|status| MasterCallError::Rejected(channel::status_text(&status)))
 }
 
 fn share(view: allot::RoleView) -> Share {

@@ -5,6 +5,28 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use allotment_proto::allot::GetLeaderResponse;
 
+/// A master belongs to an unexpected cluster.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ClusterMismatch {
+    #[error(
+        "master {place} belongs to cluster {theirs}, and this framework to cluster {ours}; check \
+         the masters' addresses. If the registry of the framework's own cluster is permanently \
+         lost, start the new master with --succeeds {ours}"
+    )]
+    OtherCluster {
+        place: String,
+        theirs: String,
+        ours: String,
+    },
+    /// Each master with its cluster.
+    #[error(
+        "the masters belong to different clusters: {}; list the masters of one cluster only. A \
+         master that lost its data directory may have started a new cluster: check its log",
+        .0.join(", ")
+    )]
+    MixedMasters(Vec<String>),
+}
+
 /// Shared by all connections of one process that belong together.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Home(Arc<Mutex<Option<String>>>);
@@ -27,14 +49,18 @@ impl Home {
     ///
     /// # Errors
     /// It is not: both ids, and what to do.
-    pub(crate) fn admit(&self, place: &str, answer: &GetLeaderResponse) -> Result<(), String> {
+    pub(crate) fn admit(
+        &self,
+        place: &str,
+        answer: &GetLeaderResponse,
+    ) -> Result<(), ClusterMismatch> {
         let theirs = &answer.cluster_id;
         match &*self.known() {
-            Some(ours) if !answer.serves(ours) => Err(format!(
-                "master {place} belongs to cluster {theirs}, and this framework to cluster \
-                 {ours}; check the masters' addresses. If the registry of the framework's own \
-                 cluster is permanently lost, start the new master with --succeeds {ours}"
-            )),
+            Some(ours) if !answer.serves(ours) => Err(ClusterMismatch::OtherCluster {
+                place: place.to_owned(),
+                theirs: theirs.clone(),
+                ours: ours.clone(),
+            }),
             _ => Ok(()),
         }
     }
@@ -49,7 +75,7 @@ impl Home {
 ///
 /// # Errors
 /// They do not: who belongs where, and what to do.
-pub(crate) fn agree(answers: &[(&str, String)]) -> Result<(), String> {
+pub(crate) fn agree(answers: &[(&str, String)]) -> Result<(), ClusterMismatch> {
     let Some((_, first)) = answers.first() else {
         return Ok(());
     };
@@ -62,11 +88,7 @@ pub(crate) fn agree(answers: &[(&str, String)]) -> Result<(), String> {
             url.strip_prefix("http://").unwrap_or(url)
         )
     });
-    Err(format!(
-        "the masters belong to different clusters: {}; list the masters of one cluster only. A \
-         master that lost its data directory may have started a new cluster: check its log",
-        each.collect::<Vec<_>>().join(", ")
-    ))
+    Err(ClusterMismatch::MixedMasters(each.collect()))
 }
 
 #[cfg(test)]
@@ -83,7 +105,7 @@ mod tests {
         let home = Home::default();
         assert_eq!(home.admit("m:1", &of("a", &[])), Ok(()));
         home.settle("a".to_owned());
-        let refused = home.admit("m:1", &of("b", &[])).unwrap_err();
+        let refused = home.admit("m:1", &of("b", &[])).unwrap_err().to_string();
         assert!(
             refused.contains("m:1 belongs to cluster b") && refused.contains("cluster a"),
             "{refused}"
@@ -98,7 +120,9 @@ mod tests {
             agree(&[(one, "a".to_owned()), (two, "a".to_owned())]),
             Ok(())
         );
-        let refused = agree(&[(one, "b".to_owned()), (two, "a".to_owned())]).unwrap_err();
+        let refused = agree(&[(one, "b".to_owned()), (two, "a".to_owned())])
+            .unwrap_err()
+            .to_string();
         assert!(refused.contains("one:1 to b, two:1 to a"), "{refused}");
     }
 }

@@ -10,8 +10,8 @@ use allotment_client::{NoAnswer, Seeker};
 use allotment_proto::allot::GetLeaderResponse;
 use tonic::transport::Channel;
 
-use crate::channel;
-use crate::home::{Home, agree};
+use crate::channel::{self, PeerConnectError};
+use crate::home::{ClusterMismatch, Home, agree};
 
 /// How long masters may take to say which cluster is theirs, when several are listed.
 const AGREE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,8 +30,28 @@ pub struct Leader {
 /// # Errors
 /// A sentence that says who could not be reached, or that nobody leads, and what to check.
 pub async fn connect(url: &str) -> Result<Leader, String> {
-    let (leader, _) = connect_at(url, &Home::default()).await?;
+    let (leader, _) = connect_at(url, &Home::default())
+        .await
+        .map_err(|error| error.to_string())?;
     Ok(leader)
+}
+
+/// Why no leader was found through a master.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LeaderSearchError {
+    #[error(transparent)]
+    Connect(#[from] PeerConnectError),
+    #[error(transparent)]
+    Cluster(#[from] ClusterMismatch),
+    #[error("master {place}: {reason}")]
+    Rejected { place: String, reason: String },
+    #[error("master {place} did not report a leader within {seconds} s; check its log")]
+    Late { place: String, seconds: u64 },
+    #[error(
+        "no leader is elected, according to {place}: a majority of the masters must be running \
+         and able to reach each other; see `allot master check`"
+    )]
+    NoLeader { place: String },
 }
 
 /// A leader and the term of its leadership; without one it is of a version that is always alone.
@@ -39,7 +59,11 @@ type Led = (Leader, Option<u64>);
 
 /// The same for a framework that belongs to one cluster and lists `masters`. While it belongs to
 /// none yet, all of those that answer must belong to the same one.
-pub(crate) async fn enter(url: &str, masters: &[String], home: &Home) -> Result<Led, String> {
+pub(crate) async fn enter(
+    url: &str,
+    masters: &[String],
+    home: &Home,
+) -> Result<Led, LeaderSearchError> {
     if home.cluster().is_none() && masters.len() > 1 {
         let clusters = search::clusters(&Framework(home), masters, AGREE_TIMEOUT).await;
         agree(&clusters)?;
@@ -47,7 +71,7 @@ pub(crate) async fn enter(url: &str, masters: &[String], home: &Home) -> Result<
     connect_at(url, home).await
 }
 
-async fn connect_at(url: &str, home: &Home) -> Result<Led, String> {
+async fn connect_at(url: &str, home: &Home) -> Result<Led, LeaderSearchError> {
     let found = search::find(&mut Framework(home), url).await?;
     let term = found.answer.as_ref().map(|answer| answer.term);
     if let Some(answer) = found.answer {
@@ -61,41 +85,43 @@ async fn connect_at(url: &str, home: &Home) -> Result<Led, String> {
 struct Framework<'a>(&'a Home);
 
 impl Seeker for Framework<'_> {
-    type Error = String;
+    type Error = LeaderSearchError;
 
     const ASKED_MAX: usize = 3;
 
-    async fn connect(&self, url: &str) -> Result<Channel, String> {
-        channel::connect(url, "master", "allot master").await
+    async fn connect(&self, url: &str) -> Result<Channel, LeaderSearchError> {
+        Ok(channel::connect(url, "master", "allot master").await?)
     }
 
-    async fn hear(&mut self, url: &str, answer: &GetLeaderResponse) -> Result<(), String> {
-        self.0.admit(place(url), answer)
+    async fn hear(
+        &mut self,
+        url: &str,
+        answer: &GetLeaderResponse,
+    ) -> Result<(), LeaderSearchError> {
+        Ok(self.0.admit(place(url), answer)?)
     }
 
     fn follows(&self, url: &str, answer: &GetLeaderResponse) -> bool {
         self.0.admit(url, answer).is_ok()
     }
 
-    fn unanswered(&self, url: &str, why: NoAnswer) -> String {
-        let place = place(url);
+    fn unanswered(&self, url: &str, why: NoAnswer) -> LeaderSearchError {
+        let place = place(url).to_owned();
         match why {
-            NoAnswer::Refused(status) => {
-                format!("master {place}: {}", channel::status_text(&status))
-            }
-            NoAnswer::Late => format!(
-                "master {place} did not report a leader within {} s; check its log",
-                Self::ANSWER_TIMEOUT.as_secs()
-            ),
+            NoAnswer::Refused(status) => LeaderSearchError::Rejected {
+                place,
+                reason: channel::status_text(&status),
+            },
+            NoAnswer::Late => LeaderSearchError::Late {
+                place,
+                seconds: Self::ANSWER_TIMEOUT.as_secs(),
+            },
         }
     }
 
-    fn nobody(&self, url: &str) -> String {
-        let place = place(url);
-        format!(
-            "no leader is elected, according to {place}: a majority of the masters must be \
-             running and able to reach each other; see `allot master check`"
-        )
+    fn nobody(&self, url: &str) -> LeaderSearchError {
+        let place = place(url).to_owned();
+        LeaderSearchError::NoLeader { place }
     }
 }
 

@@ -68,7 +68,7 @@ impl Plan {
                 Ok(agent) => drop(
                     Arc::make_mut(&mut self.agents).insert(agent.agent.clone(), Arc::new(agent)),
                 ),
-                Err(problem) => problems.push(problem),
+                Err(problem) => problems.push(problem.to_string()),
             }
         }
         if let Some(roles) = update.configured_roles {

@@ -25,6 +25,7 @@ impl Cluster {
             Ok(leader.sync_pools(request.clone()).await?.into_inner())
         })
         .await
+        .map_err(|error| error.to_string())
     }
 
     /// Creates a machine's single-use join token. An unsecured cluster needs none.
@@ -45,6 +46,7 @@ impl Cluster {
             Ok(leader.admit_machine(request).await?.into_inner().token)
         })
         .await
+        .map_err(|error| error.to_string())
     }
 
     /// Revokes the tokens and certificates of machines.
@@ -59,5 +61,6 @@ impl Cluster {
             released.await.map(drop)
         })
         .await
+        .map_err(|error| error.to_string())
     }
 }

@@ -88,7 +88,7 @@ impl Sandbox {
     pub async fn connect(agent_url: &str) -> Result<Self, SandboxError> {
         let channel = channel::connect(agent_url, "agent", "allot agent")
             .await
-            .map_err(SandboxError::Unavailable)?;
+            .map_err(|error| SandboxError::Unavailable(error.to_string()))?;
         Ok(Self {
             place: agent_url
                 .strip_prefix("http://")

@@ -457,7 +457,7 @@ impl Store {
         }
         let url = self.shared.masters.get(master).map_or("", String::as_str);
         let leader = leader::enter(url, &self.shared.masters, &self.shared.home).await;
-        let (Leader { channel, .. }, _) = leader.map_err(|reason| (master, reason))?;
+        let (Leader { channel, .. }, _) = leader.map_err(|error| (master, error.to_string()))?;
         current.channel = Some(channel.clone());
         Ok((master, channel))
     }

@@ -245,6 +245,33 @@ pub(super) fn uri(uri: &Uri) -> mesos::command_info::Uri {
     }
 }
 
+/// An event from the master that cannot be decoded.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum MalformedEvent {
+    #[error("{0}")]
+    Id(String),
+    #[error("it has no agent ID")]
+    NoAgent,
+    #[error("offer {id}: {problem}")]
+    Offer { id: OfferId, problem: String },
+    #[error("status update: {0}")]
+    UpdateId(String),
+    #[error("status update of task {task}: {problem}")]
+    Update { task: TaskId, problem: String },
+    #[error("inverse offer: {0}")]
+    InverseOfferId(String),
+    #[error("inverse offer {id} has no agent ID")]
+    InverseOfferWithoutAgent { id: OfferId },
+    #[error("inverse offer {id}: {problem}")]
+    InverseOffer { id: OfferId, problem: String },
+}
+
+impl MalformedEvent {
+    fn id(error: impl std::fmt::Display) -> Self {
+        Self::Id(error.to_string())
+    }
+}
+
 /// Reads an offer made to `framework` in one of `roles`.
 ///
 /// # Errors
@@ -253,9 +280,12 @@ pub(crate) fn offer(
     framework: &FrameworkId,
     roles: &[Role],
     wire: &mut mesos::Offer,
-) -> Result<Offer, String> {
-    let id = OfferId::try_from(&wire.id).map_err(|e| e.to_string())?;
-    let refuse = |problem: String| format!("offer {id}: {problem}");
+) -> Result<Offer, MalformedEvent> {
+    let id = OfferId::try_from(&wire.id).map_err(MalformedEvent::id)?;
+    let refuse = |problem: String| MalformedEvent::Offer {
+        id: id.clone(),
+        problem,
+    };
     if wire.framework_id.value != framework.as_str() {
         return Err(refuse(format!(
             "it is addressed to framework {:?}, but this is {framework}",
@@ -324,9 +354,13 @@ pub(crate) fn addresses(wire: &mesos::TaskStatus) -> Vec<IpAddr> {
 ///
 /// # Errors
 /// A sentence about what is wrong with it.
-pub(crate) fn update(wire: mesos::TaskStatus) -> Result<Update, String> {
-    let task = TaskId::try_from(&wire.task_id).map_err(|e| format!("status update: {e}"))?;
-    let refuse = |problem: String| format!("status update of task {task}: {problem}");
+pub(crate) fn update(wire: mesos::TaskStatus) -> Result<Update, MalformedEvent> {
+    let task =
+        TaskId::try_from(&wire.task_id).map_err(|e| MalformedEvent::UpdateId(e.to_string()))?;
+    let refuse = |problem: String| MalformedEvent::Update {
+        task: task.clone(),
+        problem,
+    };
     let state = mesos::TaskState::try_from(wire.state).map_err(|_| {
         refuse(format!(
             "state {} is not a valid Mesos task state",
@@ -425,14 +459,20 @@ mod tests {
             uuid: Some(vec![0; 3].into()),
             ..Default::default()
         };
-        assert!(update(wire.clone()).unwrap_err().contains("3 bytes"));
+        assert!(
+            update(wire.clone())
+                .unwrap_err()
+                .to_string()
+                .contains("3 bytes")
+        );
         wire.uuid = Some(vec![0; 16].into());
         assert!(
             update(wire.clone())
                 .unwrap_err()
+                .to_string()
                 .contains("has no agent ID")
         );
         wire.state = 99;
-        assert!(update(wire).unwrap_err().contains("state 99"));
+        assert!(update(wire).unwrap_err().to_string().contains("state 99"));
     }
 }

@@ -24,23 +24,32 @@ pub async fn masters(ctx: &ClusterClient) -> anyhow::Result<Vec<MasterView>> {
 /// A master that takes longer is of no use to the others either.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub async fn status_of(url: &str) -> Result<MasterStatus, String> {
+/// Why a master did not report its status.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MasterStatusError {
+    #[error(transparent)]
+    Connect(#[from] Failure),
+    #[error("{0}")]
+    Rejected(String),
+    #[error("no response within {} s", STATUS_TIMEOUT.as_secs())]
+    Timeout,
+}
+
+pub async fn status_of(url: &str) -> Result<MasterStatus, MasterStatusError> {
     let asked = async {
-        let channel = rpc::connect(Peer::Master, url)
-            .await
-            .map_err(|failure| failure.to_string())?;
+        let channel = rpc::connect(Peer::Master, url).await?;
         let mut client = MastersClient::new(channel);
         let answer = client.get_status(GetMasterStatusRequest {}).await;
         answer
             .map(tonic::Response::into_inner)
-            .map_err(|status| status.message().to_owned())
+            .map_err(|status| MasterStatusError::Rejected(status.message().to_owned()))
     };
     let asked = tokio::time::timeout(STATUS_TIMEOUT, asked).await;
-    asked.unwrap_or_else(|_| Err(format!("no response within {} s", STATUS_TIMEOUT.as_secs())))
+    asked.unwrap_or(Err(MasterStatusError::Timeout))
 }
 
 /// Each member of a cluster, with its status or why it has none.
-pub type Answers = Vec<(MasterView, Result<MasterStatus, String>)>;
+pub type Answers = Vec<(MasterView, Result<MasterStatus, MasterStatusError>)>;
 
 /// The status of the first master that responds, and of every master that it lists.
 ///
@@ -50,7 +59,9 @@ pub async fn statuses(ctx: &ClusterClient) -> Result<(MasterStatus, Answers), Fa
     agree(&ctx.masters).await?;
     let mut found = Err(Failure::Usage("no master is specified".to_owned()));
     for master in &ctx.masters {
-        found = status_of(master).await.map_err(Failure::Unreachable);
+        found = status_of(master)
+            .await
+            .map_err(|error| Failure::Unreachable(error.to_string()));
         if found.is_ok() {
             break;
         }

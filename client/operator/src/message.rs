@@ -25,3 +25,8 @@ pub fn mentions_pool(reason: &WaitReason) -> bool {
 pub fn split_detail(message: &str) -> Option<(&str, &str)> {
     message.split_once("; ")
 }
+
+/// An error message without the advice that follows its first semicolon.
+pub(crate) fn without_advice(message: &str) -> &str {
+    message.split(';').next().unwrap_or_default()
+}

@@ -74,8 +74,8 @@ pub(super) async fn open(
     calls: mpsc::Receiver<scheduler::Call>,
 ) -> Opened {
     let entered = leader::enter(master, masters, home).await;
-    let (leader, term) = entered.map_err(|reason| NotOpened {
-        reason,
+    let (leader, term) = entered.map_err(|error| NotOpened {
+        reason: error.to_string(),
         is_denied: false,
     })?;
     let mut client =

@@ -173,11 +173,13 @@ impl Sandboxes {
         agent: &AgentId,
     ) -> Result<ContainersClient<Channel>, SandboxesError> {
         let place = self.cluster.place(agent).await;
-        let place = place.map_err(SandboxesError::Away)?.ok_or_else(|| {
+        let place = place.map_err(|error| SandboxesError::Away(error.to_string()))?;
+        let place = place.ok_or_else(|| {
             SandboxesError::Gone(format!("agent {agent} was removed from the cluster"))
         })?;
         let channel = crate::channel::connect(&place.url, "agent", "allot agent").await;
-        let client = ContainersClient::new(channel.map_err(SandboxesError::Away)?);
+        let channel = channel.map_err(|error| SandboxesError::Away(error.to_string()))?;
+        let client = ContainersClient::new(channel);
         Ok(client.max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX))
     }
 

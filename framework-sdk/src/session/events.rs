@@ -273,7 +273,7 @@ impl Session {
         for wire in asked {
             match wire::wants::inverse_offer(wire) {
                 Ok(offer) => good.push(offer),
-                Err(problem) => out.push(Effect::Refused(problem)),
+                Err(problem) => out.push(Effect::Refused(problem.to_string())),
             }
         }
         if !good.is_empty() {
@@ -290,7 +290,7 @@ impl Session {
         let update = match wire::update(status) {
             Ok(update) => update,
             Err(problem) => {
-                out.push(Effect::Refused(problem));
+                out.push(Effect::Refused(problem.to_string()));
                 return;
             }
         };

@@ -7,6 +7,7 @@ use allotment_proto::{convert, mesos, scheduler};
 use allotment_types::{AgentId, ExecutorId};
 
 use crate::api::{Command, Event, Executor, ExecutorEvent, Task, Uri};
+use crate::wire::MalformedEvent;
 
 /// Writes an executor.
 pub(crate) fn executor(executor: &Executor) -> mesos::ExecutorInfo {
@@ -120,7 +121,7 @@ fn duration(duration: Duration) -> mesos::DurationInfo {
 ///
 /// # Errors
 /// A sentence about what is wrong with it.
-pub(crate) fn message(wire: scheduler::event::Message) -> Result<Event, String> {
+pub(crate) fn message(wire: scheduler::event::Message) -> Result<Event, MalformedEvent> {
     news(
         &wire.agent_id,
         &wire.executor_id,
@@ -132,12 +133,12 @@ pub(crate) fn message(wire: scheduler::event::Message) -> Result<Event, String> 
 ///
 /// # Errors
 /// A sentence about what is wrong with it.
-pub(crate) fn failure(wire: &scheduler::event::Failure) -> Result<Event, String> {
-    let agent = wire.agent_id.as_ref().ok_or("it has no agent ID")?;
+pub(crate) fn failure(wire: &scheduler::event::Failure) -> Result<Event, MalformedEvent> {
+    let agent = wire.agent_id.as_ref().ok_or(MalformedEvent::NoAgent)?;
     match &wire.executor_id {
         Some(executor) => news(agent, executor, ExecutorEvent::Ended(wire.status)),
         None => {
-            let agent = AgentId::try_from(agent).map_err(|error| error.to_string())?;
+            let agent = AgentId::try_from(agent).map_err(MalformedEvent::id)?;
             Ok(Event::AgentLost(agent))
         }
     }
@@ -147,10 +148,10 @@ fn news(
     agent: &mesos::AgentId,
     executor: &mesos::ExecutorId,
     news: ExecutorEvent,
-) -> Result<Event, String> {
+) -> Result<Event, MalformedEvent> {
     Ok(Event::Executor {
-        agent: AgentId::try_from(agent).map_err(|error| error.to_string())?,
-        executor: ExecutorId::try_from(executor).map_err(|error| error.to_string())?,
+        agent: AgentId::try_from(agent).map_err(MalformedEvent::id)?,
+        executor: ExecutorId::try_from(executor).map_err(MalformedEvent::id)?,
         news,
     })
 }

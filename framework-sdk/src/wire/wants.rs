@@ -12,6 +12,7 @@ use crate::api::{InverseOffer, Operation, Unavailability};
 use crate::wants::{
     Constraint, Constraints, Demand, OfferRequirements, Pending, Predicate, Selector,
 };
+use crate::wire::MalformedEvent;
 
 /// Writes constraints; `None` when there are none.
 pub(crate) fn constraints(wants: &OfferRequirements) -> Option<scheduler::OfferConstraints> {
@@ -188,12 +189,16 @@ pub(crate) fn unavailability(wire: &mesos::Unavailability) -> Unavailability {
 ///
 /// # Errors
 /// A sentence about what is wrong with it.
-pub(crate) fn inverse_offer(wire: &mesos::InverseOffer) -> Result<InverseOffer, String> {
-    let id = OfferId::try_from(&wire.id).map_err(|e| format!("inverse offer: {e}"))?;
+pub(crate) fn inverse_offer(wire: &mesos::InverseOffer) -> Result<InverseOffer, MalformedEvent> {
+    let id =
+        OfferId::try_from(&wire.id).map_err(|e| MalformedEvent::InverseOfferId(e.to_string()))?;
     let agent = wire.agent_id.as_ref();
-    let agent = agent.ok_or_else(|| format!("inverse offer {id} has no agent ID"))?;
+    let agent = agent.ok_or_else(|| MalformedEvent::InverseOfferWithoutAgent { id: id.clone() })?;
     Ok(InverseOffer {
-        agent: AgentId::try_from(agent).map_err(|e| format!("inverse offer {id}: {e}"))?,
+        agent: AgentId::try_from(agent).map_err(|e| MalformedEvent::InverseOffer {
+            id: id.clone(),
+            problem: e.to_string(),
+        })?,
         unavailability: unavailability(&wire.unavailability),
         id,
     })

@@ -6,9 +6,10 @@ use allotment_proto::allot::{
     AgentView, FrameworkView, HostReport, NetworkProblem, NetworkView, TokenView,
 };
 
-use super::facts::{Cluster, Probe, cause};
+use super::facts::{Cluster, FactUnavailable, Probe, cause};
 use super::{Check, Finding, Status, host};
 use crate::base_url;
+use crate::message::{split_detail, without_advice};
 
 const SUBJECT: &str = "cluster";
 /// Leases and times in logs tolerate this many seconds between clocks.
@@ -23,7 +24,7 @@ pub(super) fn absent(reason: &str, is_named: bool) -> Finding {
     } else {
         Status::Skipped
     };
-    let reason = reason.split(';').next().unwrap_or_default();
+    let reason = without_advice(reason);
     let fix = "start a master, or select the cluster with --master or ALLOT_MASTER";
     Check("quorum", SUBJECT).found(status, reason, fix)
 }
@@ -47,14 +48,14 @@ pub(super) fn check(cluster: &Cluster, now: u64) -> Vec<Finding> {
 
 fn if_known<T>(
     name: &'static str,
-    facts: &Result<Vec<T>, String>,
+    facts: &Result<Vec<T>, FactUnavailable>,
     check: fn(&[T]) -> Vec<Finding>,
 ) -> Vec<Finding> {
     match facts {
         Ok(facts) => check(facts),
         Err(reason) => {
             let fix = "restore quorum, or log in as a user with the permission `view`";
-            vec![Check(name, SUBJECT).found(Status::Skipped, reason, fix)]
+            vec![Check(name, SUBJECT).found(Status::Skipped, reason.to_string(), fix)]
         }
     }
 }
@@ -101,7 +102,10 @@ fn quorum(cluster: &Cluster) -> Vec<Finding> {
         };
         problems.push(Check("quorum", &format!("master {address}")).found(
             Status::Error,
-            format!("does not respond: {}", cause(reason, &base_url(address))),
+            format!(
+                "does not respond: {}",
+                cause(&reason.to_string(), &base_url(address))
+            ),
             format!("start it, or run `allot master remove {address}`"),
         ));
     }
@@ -173,9 +177,7 @@ fn agents(all: &[AgentView]) -> Vec<Finding> {
     };
     let copies = all.iter().filter(is_healthy).filter_map(|agent| {
         let reason = agent.reason.as_deref()?;
-        let (cause, fix) = reason
-            .split_once("; ")
-            .unwrap_or((reason, "see `allot events`"));
+        let (cause, fix) = split_detail(reason).unwrap_or((reason, "see `allot events`"));
         Some(Check("agents", &format!("agent {}", agent.hostname)).found(
             Status::Warning,
             cause,
@@ -206,13 +208,13 @@ fn open_token(token: &TokenView) -> Option<Finding> {
     ))
 }
 
-fn network(view: &Result<NetworkView, String>) -> Vec<Finding> {
+fn network(view: &Result<NetworkView, FactUnavailable>) -> Vec<Finding> {
     let check = Check("network", SUBJECT);
     let view = match view {
         Ok(view) => view,
         Err(reason) => {
             let fix = "restore quorum, upgrade the masters, or log in with the permission `view`";
-            return vec![check.found(Status::Skipped, reason, fix)];
+            return vec![check.found(Status::Skipped, reason.to_string(), fix)];
         }
     };
     // A service without tasks was scaled down or removed.
@@ -223,7 +225,7 @@ fn network(view: &Result<NetworkView, String>) -> Vec<Finding> {
             "subnet" => Status::Error,
             _ => Status::Warning,
         };
-        let parts = crate::message::split_detail(&problem.message);
+        let parts = split_detail(&problem.message);
         let (cause, fix) = parts.unwrap_or((&problem.message, "see `allot network`"));
         Check("network", &problem.subject).found(status, cause, fix)
     });

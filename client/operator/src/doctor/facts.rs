@@ -10,9 +10,11 @@ use allotment_security::Credentials;
 use futures_util::{StreamExt as _, stream};
 use hyper::Method;
 
+use crate::failure::Failure;
 use crate::http;
 use crate::master::check::{Verdict, verdict};
 use crate::master::{Answers, statuses};
+use crate::message::without_advice;
 use crate::rpc::Peer;
 use crate::{ClusterClient, base_url};
 use crate::{access, network, node};
@@ -21,6 +23,17 @@ use crate::{access, network, node};
 const PACKAGE_DATA: &str = "/var/lib/allot";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const PROBES_AT_ONCE: usize = 128;
+
+/// Why a fact could not be gathered.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum FactUnavailable {
+    #[error("no leader is elected")]
+    NoLeader,
+    #[error("{0}")]
+    Request(String),
+    #[error("no response within {} s", PROBE_TIMEOUT.as_secs())]
+    Timeout,
+}
 
 /// The machine that the command runs on.
 #[derive(Debug, Default)]
@@ -39,11 +52,11 @@ pub(super) struct Host {
 pub(super) struct Cluster {
     pub(super) quorum: Verdict,
     pub(super) masters: Answers,
-    pub(super) agents: Result<Vec<AgentView>, String>,
-    pub(super) frameworks: Result<Vec<FrameworkView>, String>,
-    pub(super) network: Result<NetworkView, String>,
+    pub(super) agents: Result<Vec<AgentView>, FactUnavailable>,
+    pub(super) frameworks: Result<Vec<FrameworkView>, FactUnavailable>,
+    pub(super) network: Result<NetworkView, FactUnavailable>,
     pub(super) is_secured: bool,
-    pub(super) holders: Result<Vec<HolderView>, String>,
+    pub(super) holders: Result<Vec<HolderView>, FactUnavailable>,
     /// Empty unless the user is an administrator.
     pub(super) tokens: Vec<TokenView>,
     pub(super) probes: Vec<Probe>,
@@ -55,7 +68,7 @@ pub(super) struct Probe {
     pub(super) subject: String,
     pub(super) url: String,
     /// By how many seconds its clock is ahead at least (or behind), if it sent the date.
-    pub(super) outcome: Result<Option<i64>, String>,
+    pub(super) outcome: Result<Option<i64>, FactUnavailable>,
 }
 
 pub(super) fn host(firewall: Option<Vec<String>>) -> Host {
@@ -97,21 +110,21 @@ fn cgroups() -> Option<(u8, Vec<String>)> {
 
 /// # Errors
 /// Why no master responds.
-pub(super) async fn cluster(ctx: &ClusterClient) -> Result<Cluster, String> {
-    let (first, masters) = statuses(ctx).await.map_err(|failure| failure.to_string())?;
+pub(super) async fn cluster(ctx: &ClusterClient) -> Result<Cluster, Failure> {
+    let (first, masters) = statuses(ctx).await?;
     let mut cluster = Cluster {
         quorum: verdict(&first, &masters),
         masters,
-        agents: Err(NO_LEADER.to_owned()),
-        frameworks: Err(NO_LEADER.to_owned()),
-        network: Err(NO_LEADER.to_owned()),
+        agents: Err(FactUnavailable::NoLeader),
+        frameworks: Err(FactUnavailable::NoLeader),
+        network: Err(FactUnavailable::NoLeader),
         is_secured: Credentials::of_process().is_ok_and(Credentials::are_there),
-        holders: Err(NO_LEADER.to_owned()),
+        holders: Err(FactUnavailable::NoLeader),
         tokens: Vec::new(),
         probes: Vec::new(),
     };
     if cluster.quorum.has_quorum {
-        let text = |error: anyhow::Error| error.to_string();
+        let text = |error: anyhow::Error| FactUnavailable::Request(error.to_string());
         cluster.agents = node::agents(ctx).await.map_err(text);
         cluster.frameworks = frameworks(ctx).await.map_err(text);
         cluster.network = network::fetch(ctx, None).await.map_err(text);
@@ -125,8 +138,6 @@ pub(super) async fn cluster(ctx: &ClusterClient) -> Result<Cluster, String> {
     cluster.probes = probes.buffered(PROBES_AT_ONCE).collect().await;
     Ok(cluster)
 }
-
-const NO_LEADER: &str = "no leader is elected";
 
 async fn frameworks(ctx: &ClusterClient) -> anyhow::Result<Vec<FrameworkView>> {
     let listed = ctx
@@ -184,8 +195,8 @@ async fn probe((peer, subject, url): (Peer, String, String)) -> Probe {
             let theirs = date.map(|date| date.timestamp().as_second());
             Ok(theirs.map(|theirs| theirs - theirs.clamp(before, after.max(before))))
         }
-        Ok(Err(error)) => Err(cause(&error.to_string(), &url)),
-        Err(_) => Err(format!("no response within {} s", PROBE_TIMEOUT.as_secs())),
+        Ok(Err(error)) => Err(FactUnavailable::Request(cause(&error.to_string(), &url))),
+        Err(_) => Err(FactUnavailable::Timeout),
     };
     Probe {
         subject,
@@ -199,5 +210,5 @@ pub(super) fn cause(error: &str, url: &str) -> String {
     let cause = error
         .split_once(&format!("{url}: "))
         .map_or(error, |(_, cause)| cause);
-    cause.split(';').next().unwrap_or_default().to_owned()
+    without_advice(cause).to_owned()
 }

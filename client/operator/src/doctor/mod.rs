@@ -70,7 +70,7 @@ pub async fn diagnose(ctx: &ClusterClient, firewall: fn() -> Option<Vec<String>>
     let mut findings = host::check(&facts::host(firewall()), now);
     match cluster {
         Ok(facts) => findings.extend(cluster::check(&facts, now)),
-        Err(reason) => findings.push(cluster::absent(&reason, ctx.is_named)),
+        Err(reason) => findings.push(cluster::absent(&reason.to_string(), ctx.is_named)),
     }
     findings
 }

@@ -2,6 +2,9 @@
 
 use allotment_proto::allot::{MasterStatus, MasterView};
 
+use super::MasterStatusError;
+use crate::message::without_advice;
+
 /// What to print, and whether all is well.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Verdict {
@@ -48,7 +51,7 @@ fn stranger(first: &MasterStatus, master: &MasterView, status: &MasterStatus) ->
 /// From one master that answered, and what each of its members answered.
 pub fn verdict(
     first: &MasterStatus,
-    answers: &[(MasterView, Result<MasterStatus, String>)],
+    answers: &[(MasterView, Result<MasterStatus, MasterStatusError>)],
 ) -> Verdict {
     let members = answers.iter().filter_map(|(master, answer)| {
         let status = answer.as_ref().ok()?;
@@ -62,7 +65,7 @@ pub fn verdict(
     let voters: Vec<_> = answers.iter().filter(|(m, _)| m.role == "voter").collect();
     let learners = answers.len() - voters.len();
     // Who answers but follows nobody, or somebody else, is of no use to the leader.
-    let is_well = |(master, answer): &(MasterView, Result<MasterStatus, String>)| {
+    let is_well = |(master, answer): &(MasterView, Result<MasterStatus, MasterStatusError>)| {
         answer.as_ref().is_ok_and(|status| {
             leader.is_some()
                 && leader_of(status).map(|l| l.id) == leader.map(|l| l.id)
@@ -88,7 +91,8 @@ pub fn verdict(
                 .unwrap_or_else(|| format!("{}, entry {}", status.role, status.committed)),
             // Advice on how to start a master is for those who look for one.
             Err(reason) => {
-                let cause = reason.split(';').next().unwrap_or_default();
+                let reason = reason.to_string();
+                let cause = without_advice(&reason);
                 format!("does not respond: {cause}")
             }
         };
@@ -146,7 +150,7 @@ pub fn verdict(
 mod tests {
     use super::*;
 
-    type Answers = Vec<(MasterView, Result<MasterStatus, String>)>;
+    type Answers = Vec<(MasterView, Result<MasterStatus, MasterStatusError>)>;
 
     fn cluster(n: u64, up: u64, leader: Option<&str>) -> (MasterStatus, Answers) {
         let view = |id: u64| MasterView {
@@ -169,7 +173,7 @@ mod tests {
             let answer = if id <= up {
                 Ok(status(id))
             } else {
-                Err("gone".to_owned())
+                Err(MasterStatusError::Rejected("gone".to_owned()))
             };
             (view(id), answer)
         });

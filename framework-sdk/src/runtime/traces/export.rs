@@ -34,33 +34,40 @@ fn pairs(name: &str) -> Vec<(String, String)> {
         .collect()
 }
 
+/// Why traces cannot be exported.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TraceExportError {
+    #[error("{0:?} is not a valid URL; set OTEL_EXPORTER_OTLP_ENDPOINT to http://host:4318")]
+    Endpoint(String),
+    #[error("{0:?} in OTEL_EXPORTER_OTLP_HEADERS is not a valid header")]
+    Header(String),
+    #[error(transparent)]
+    Request(#[from] http::Error),
+    #[error("{0}")]
+    Client(String),
+}
+
 /// The request without its body.
-fn head(endpoint: &str) -> Result<Request<()>, String> {
+fn head(endpoint: &str) -> Result<Request<()>, TraceExportError> {
     let uri = endpoint.parse::<Uri>().ok();
     let uri = uri.filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
-    let uri = uri.ok_or_else(|| {
-        format!(
-            "{endpoint:?} is not a valid URL; set OTEL_EXPORTER_OTLP_ENDPOINT to http://host:4318"
-        )
-    })?;
+    let uri = uri.ok_or_else(|| TraceExportError::Endpoint(endpoint.to_owned()))?;
     let mut request = Request::post(uri).header("content-type", "application/json");
     for (name, value) in pairs("EXPORTER_OTLP_HEADERS") {
         let header = HeaderName::try_from(&name)
             .ok()
             .zip(HeaderValue::try_from(value).ok());
-        let (name, value) = header.ok_or_else(|| {
-            format!("{name:?} in OTEL_EXPORTER_OTLP_HEADERS is not a valid header")
-        })?;
+        let (name, value) = header.ok_or_else(|| TraceExportError::Header(name.clone()))?;
         request = request.header(name, value);
     }
-    request.body(()).map_err(|why| why.to_string())
+    Ok(request.body(())?)
 }
 
 /// Where to put traces; `None`: the environment asks for none.
 pub(super) fn start(
     service: &str,
     kind: &'static str,
-) -> Result<Option<mpsc::Sender<Trace>>, String> {
+) -> Result<Option<mpsc::Sender<Trace>>, TraceExportError> {
     let below = |base: String| format!("{}/v1/traces", base.trim_end_matches('/'));
     let endpoint = variable("EXPORTER_OTLP_TRACES_ENDPOINT");
     let endpoint = endpoint.or_else(|| variable("EXPORTER_OTLP_ENDPOINT").map(below));
@@ -69,7 +76,7 @@ pub(super) fn start(
         return Ok(None);
     };
     let head = head(&endpoint)?;
-    let client = web_client()?;
+    let client = web_client().map_err(TraceExportError::Client)?;
     let mut resource =
         std::collections::BTreeMap::from([("service.name".to_owned(), service.to_owned())]);
     resource.extend(pairs("RESOURCE_ATTRIBUTES"));

@@ -49,7 +49,7 @@ impl Traces {
     /// submitted: "app".
     pub fn of_environment(service: &str, kind: &'static str) -> Self {
         let finished = export::start(service, kind).unwrap_or_else(|reason| {
-            tracing::warn!(reason, "trace export is disabled");
+            tracing::warn!(reason = reason.to_string(), "trace export is disabled");
             None
         });
         Self {
